@@ -28,13 +28,15 @@ var (
 	ErrOutcomeUnknown = errors.New("outcome unknown")
 	// ErrTimeout: the deadline passed.
 	ErrTimeout = errors.New("timed out")
-	// ErrOverloaded: the node or the client has reached a limit. Nothing was done.
+	// ErrOverloaded: the node, the client or the rate of the namespace has reached a limit. Nothing was done.
 	ErrOverloaded = errors.New("overloaded")
 	// ErrNotAllowed: the cluster does not know the user, or the user has no right to the request. Nothing
 	// was done.
 	ErrNotAllowed = errors.New("not allowed")
 	// ErrReadOnly: the namespace is read-only. The error also matches ErrNotAllowed.
 	ErrReadOnly = errors.New("namespace is read-only")
+	// ErrNamespaceFull: the namespace has reached its size limit. Deletes still work. The error also matches ErrNotAllowed.
+	ErrNamespaceFull = errors.New("namespace is full")
 	// ErrNotInSync: copies for reports may lack acknowledged writes, and are staler than
 	// Report.MaxStaleness allows.
 	ErrNotInSync = errors.New("not in sync")
@@ -114,8 +116,11 @@ func publicError(e *kverror.Error, address string, sent bool, too ...error) erro
 		out.is = append(out.is, ErrInvalidArgument)
 	case codes.PermissionDenied, codes.Unauthenticated:
 		out.is = append(out.is, ErrNotAllowed)
-		if e.Reason == kverror.ReasonReadOnly {
+		switch e.Reason {
+		case kverror.ReasonReadOnly:
 			out.is = append(out.is, ErrReadOnly)
+		case kverror.ReasonNamespaceFull:
+			out.is = append(out.is, ErrNamespaceFull)
 		}
 	case codes.Unavailable:
 		out.is = append(out.is, ErrUnavailable)

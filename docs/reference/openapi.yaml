@@ -441,7 +441,7 @@ components:
       description: Without TLS, the port does not answer to this name.
       content: *error
     Overloaded:
-      description: The node has reached a limit. Nothing was written; see Retry-After.
+      description: The node has reached a limit, or the namespace its rate limit. Nothing was written; see Retry-After.
       content: *error
     Defect:
       description: A defect in Kvasir, or damaged data.
@@ -453,7 +453,7 @@ components:
       description: OUTCOME_UNKNOWN. The write may or may not have taken effect.
       content: *error
     DiskFull:
-      description: Disks are full. Nothing was written.
+      description: Disks are full, or the namespace or partition. Nothing was written.
       content: *error
   schemas:
     Receipt:

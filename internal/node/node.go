@@ -32,12 +32,14 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/backupjob"
 	"github.com/kvasirdb/kvasir/internal/node/clusterlink"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/partitionsize"
 	"github.com/kvasirdb/kvasir/internal/node/peers"
 	"github.com/kvasirdb/kvasir/internal/node/procstat"
+	"github.com/kvasirdb/kvasir/internal/node/quota"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/reporting"
 	"github.com/kvasirdb/kvasir/internal/node/scrub"
@@ -45,6 +47,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/node/sweeper"
 	"github.com/kvasirdb/kvasir/internal/node/topocache"
+	"github.com/kvasirdb/kvasir/internal/node/usage"
+	"github.com/kvasirdb/kvasir/internal/redis/script"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
@@ -52,6 +56,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -84,6 +89,7 @@ type Node struct {
 	scrubber    *scrub.Scrubber
 	partitions  *partitionsize.Monitor
 	sweeper     *sweeper.Sweeper
+	quota       *quota.Monitor
 	interpreter *redis.Interpreter
 	// copyGuard finds out whether this directory is an old copy, and positions is a witness for those of other nodes.
 	copyGuard *stalecopy.Guard
@@ -128,6 +134,11 @@ type Node struct {
 	collector   *antientropy.Collector
 	filler      *handoff.Filler
 	copies      *handoff.CopyCompleter
+
+	// How namespaces share it.
+	window  *fairshare.Window
+	usage   *usage.Ledger
+	slowLog *slowlog.Log
 
 	// Its condition. built is set once every part above is there, removed is why the cluster no longer accepts the data
 	// directory, and stalled is why the node serves nothing until its disk works again.
@@ -272,13 +283,15 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.pool = rpc.NewPool()
 	n.partitions = partitionsize.New(partitionsize.Config{Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Logger: cfg.Logger, Metrics: n.registry})
 	stalled := func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }
+	n.window, n.usage = fairshare.New(cfg.Background, n.registry), usage.New(n.fence.Topology, n.registry)
+	n.slowLog = slowlog.New(n.usage.NoteSlow)
 	n.replica = replica.New(replica.Config{
 		Self: n.id.Incarnation, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: cfg.Logger,
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.Refresh(ctx, epoch, address)
 		},
 		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursors.Find, Applied: n.topologies.Applied,
-		PartitionFull: n.partitions.Full, Stalled: stalled, MaxStalledBytes: cfg.maxStalledBytes(),
+		Window: n.window, PartitionFull: n.partitions.Full, Stalled: stalled, MaxStalledBytes: cfg.maxStalledBytes(),
 		Relay: func(call *replicav1.Call, done func(*replicav1.RelayResult)) { n.coordinator.Relay(call, done) },
 		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
 			n.coordinator.Propose(epoch, op, done)
@@ -294,6 +307,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Reachable, Metrics: n.registry})
 	n.gateways.roster = roster.New(roster.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, Peers: n.peers.Reachable})
 	n.scripts = scriptshare.New(scriptshare.Config{Cluster: n.id.ClusterID, Peers: n.peers.Reachable})
+	n.scripts.BeginTask = func() script.Task { return new(cfg.Background.Begin()) }
 	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
@@ -306,6 +320,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored: n.store.Get, PartitionFull: n.partitions.Full, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
+		Window: n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 			if sweeper.Owns(program) {
 				return sweeper.Interpret(program, tx)
@@ -317,6 +332,10 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors, Lookups: &n.gateways.lookups})
 	n.sweeper = sweeper.New(sweeper.Config{
 		Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
+	})
+	n.quota = quota.New(quota.Config{
+		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Store: n.store, Topology: n.fence.Topology, Alive: n.peers.Alive, Conn: n.peers.Conn,
+		Coordinator: n.coordinator, Sweep: n.sweeper.SweepPages, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
@@ -442,6 +461,8 @@ func (n *Node) startServer() {
 	adminv1.RegisterAccessServiceServer(n.server, n.guard.Service())
 	adminv1.RegisterControlServiceServer(n.server, controlService{node: n})
 	adminv1.RegisterStatusServiceServer(n.server, statusService{node: n})
+	adminv1.RegisterUsageServiceServer(n.server, usageService{node: n})
+	adminv1.RegisterQuotaServiceServer(n.server, &n.quota.Aggregator)
 	adminv1.RegisterRepairServiceServer(n.server, repairService{node: n})
 	adminv1.RegisterBackupServiceServer(n.server, &backupjob.Service{Config: backupjob.Config{
 		Name: n.cfg.Name, DataDir: n.cfg.DataDir, KeyFile: n.cfg.BackupKeyFile, BytesPerSecond: n.cfg.MoveBytesPerSecond, Store: n.store, Fence: n.fence,
@@ -497,6 +518,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.sweeper.Run(run) })
 	n.workers.Go(func() { n.scrubber.Run(run) })
 	n.workers.Go(func() { n.scrubber.Repair(run) })
+	voter(func(ctx context.Context) error { n.quota.Run(ctx); return nil })
 	voter(n.collector.Run)
 	voter(n.links.Run)
 	voter(n.filler.Run)
@@ -527,6 +549,8 @@ func (n *Node) everySecond() {
 	n.updateHealth()
 	n.detectHealthChanges()
 	n.peers.Trim()
+	n.window.Tick()
+	n.usage.Tick()
 	n.announce()
 	if n.fence.Topology().Settings.Access == topology.AccessOn {
 		n.topologies.Contact.LogChanges(time.Now(), n.cfg.Logger)

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"strconv"
 	"sync"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -145,7 +143,7 @@ func (s kvService) serveKey(ctx context.Context, a arrival, c *kvv1.SessionCall,
 	now := time.Now()
 	waited, deadline := s.waited(now, a, c)
 	s.Coordinator.Waited(now, waited)
-	limits := coordinator.Limits{Arrived: now, Deadline: deadline, StartBy: s.startBy(c)}
+	limits := coordinator.Limits{Arrived: now, Deadline: deadline, StartBy: s.startBy(c), Waited: waited}
 	switch r := c.GetRequest().(type) {
 	case *kvv1.SessionCall_Get:
 		s.Coordinator.Get(ctx, limits, r.Get, func(m *kvv1.GetResponse, err error) {
@@ -409,37 +407,4 @@ type statusService struct {
 
 func (s statusService) GetNodeStatus(context.Context, *adminv1.GetNodeStatusRequest) (*adminv1.GetNodeStatusResponse, error) {
 	return &adminv1.GetNodeStatusResponse{Status: s.node.status()}, nil
-}
-
-// hotKeysDefault is how many keys are returned if the request has no limit, and hotKeysMax is the greatest
-// limit.
-const (
-	hotKeysDefault = 20
-	hotKeysMax     = 256
-)
-
-func (s statusService) GetHotKeys(_ context.Context, r *adminv1.GetHotKeysRequest) (*adminv1.GetHotKeysResponse, error) {
-	limit := min(cmp.Or(int(r.GetLimit()), hotKeysDefault), hotKeysMax)
-	keys, perSecond, window := s.node.coordinator.HotKeys(limit)
-	resp := &adminv1.GetHotKeysResponse{PerSecond: perSecond, WindowMs: uint64(window.Milliseconds())}
-	convert := func(k coordinator.HotKey) *adminv1.HotKey {
-		return &adminv1.HotKey{NamespaceId: k.Namespace, Key: k.Key, KeyBytes: uint32(k.Bytes), ReadsPerSecond: k.ReadsPerSecond, WritesPerSecond: k.WritesPerSecond}
-	}
-	resp.Keys, resp.Partitions = topology.Convert(keys, convert), topology.Convert(s.node.coordinator.HotPartitions(limit), convert)
-	largest := s.node.partitions.Largest()
-	for _, p := range largest[:min(limit, len(largest))] {
-		resp.Largest = append(resp.Largest, &adminv1.PartitionSize{NamespaceId: p.Namespace, Key: []byte(p.Key), Bytes: p.Bytes, Records: p.Records})
-	}
-	return resp, nil
-}
-
-func (s statusService) GetNodeUse(context.Context, *adminv1.GetNodeUseRequest) (*adminv1.GetNodeUseResponse, error) {
-	resp := &adminv1.GetNodeUseResponse{}
-	for p, perSecond := range s.node.coordinator.VnodeLoads() {
-		resp.Loads = append(resp.Loads, &adminv1.VnodeLoad{NamespaceId: p.Namespace, Vnode: p.Vnode, PerSecond: perSecond})
-	}
-	err := s.node.visitUsage(func(p storage.Place, u storage.Use) {
-		resp.Vnodes = append(resp.Vnodes, &adminv1.VnodeUse{NamespaceId: p.Namespace, Vnode: p.Vnode, Bytes: u.Bytes, Records: u.Records})
-	})
-	return resp, err
 }

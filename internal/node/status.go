@@ -112,6 +112,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		SettingsHash: n.topologies.SettingsHash(), ProcessSettingsHash: n.processHash,
 		OldestSyncMs: uint64(n.store.Disk.OldestSync().Milliseconds()),
 		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(cmp.Or(n.cfg.Seams.Level, topology.Supported)), Links: n.links.Supervised(),
+		Troubled: n.troubled(),
 	}
 	for namespace, bytes := range n.partitions.Large() {
 		s.LargePartitions = append(s.LargePartitions, &adminv1.PartitionSize{NamespaceId: namespace, Bytes: bytes})

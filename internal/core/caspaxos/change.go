@@ -89,6 +89,8 @@ const (
 	NotWritable
 	// NeedsLock: a Run exceeds the limits of a round, and can run by itself while its partition is locked. No record has this verdict.
 	NeedsLock
+	// NamespaceFull is PartitionFull for the size limit of a namespace.
+	NamespaceFull
 )
 
 // Change is what a client wants done to a key.
@@ -302,7 +304,10 @@ func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 
 // lacksRoom reports whether Found.NoRoom refuses a new value.
 func (s *State) lacksRoom(value []byte) bool {
-	return s.found.NoRoom == DiskFull || s.found.NoRoom == NotWritable || s.found.NoRoom == PartitionFull && (!s.live || len(value) > len(s.rec.Payload))
+	if v := s.found.NoRoom; v != PartitionFull && v != NamespaceFull {
+		return v != 0
+	}
+	return !s.live || len(value) > len(s.rec.Payload)
 }
 
 // sum adds to a number in decimal digits.

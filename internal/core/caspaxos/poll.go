@@ -103,7 +103,7 @@ type Found struct {
 	Resolved func(record.Transaction) bool
 	// Page is set for a row that does not count towards MaxKeys.
 	Page bool
-	// NoRoom is DiskFull, PartitionFull, NotWritable or 0.
+	// NoRoom is DiskFull, PartitionFull, NamespaceFull, NotWritable or 0.
 	NoRoom Verdict
 	// Opaque, unless it is nil, reports whether Add and Append have to refuse a value.
 	Opaque func(value []byte) bool

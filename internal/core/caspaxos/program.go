@@ -69,7 +69,7 @@ func (tx *Tx) Apply(c *Change) (o Outcome, ok bool) {
 		tx.copies[original] = row
 	}
 	o.Present, o.Version = row.present(), row.rec.Written()
-	if o.Verdict, o.Number = row.apply(c, tx.version, row.at); o.Verdict == DiskFull || o.Verdict == PartitionFull || o.Verdict == NotWritable {
+	if o.Verdict, o.Number = row.apply(c, tx.version, row.at); row.found.NoRoom != 0 && o.Verdict == row.found.NoRoom {
 		tx.ended.Verdict = o.Verdict
 	} else if tx.used.add(c, original, row); tx.used.exceeds(tx.verb) || tx.used.bloats() && tx.mayLock() && o.Verdict == Applied {
 		tx.ended.Verdict = TooLarge

@@ -68,7 +68,10 @@ func ofReserved(key []byte) []byte {
 }
 
 // Reserves reports whether users can neither read nor write a key.
-func (r Rule) Reserves(key []byte) bool { return r.Groups() && bytes.HasPrefix(key, []byte(reserved)) }
+func (r Rule) Reserves(key []byte) bool { return r.Groups() && IsReserved(key) }
+
+// IsReserved is Reserves for a caller that does not know the rule.
+func IsReserved(key []byte) bool { return bytes.HasPrefix(key, []byte(reserved)) }
 
 // IsHead reports whether a key is that of a head.
 func (r Rule) IsHead(key []byte) bool { return r.Groups() && bytes.HasPrefix(key, []byte(headPrefix)) }

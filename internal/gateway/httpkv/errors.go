@@ -37,6 +37,7 @@ var (
 	statusByReason = map[string]int{
 		kverror.ReasonConditionFailed: http.StatusPreconditionFailed,
 		kverror.ReasonPartitionFull:   http.StatusInsufficientStorage,
+		kverror.ReasonNamespaceFull:   http.StatusInsufficientStorage,
 		kverror.ReasonDiskFull:        http.StatusInsufficientStorage,
 		kverror.ReasonOlderSoftware:   http.StatusServiceUnavailable,
 	}

@@ -165,7 +165,7 @@ func (x *exchange) within(timeout time.Duration) context.Context {
 	if x.cancel != nil {
 		x.cancel()
 	}
-	ctx, cancel := context.WithTimeout(x.conn.ctx, min(timeout, maxTimeout))
+	ctx, cancel := context.WithTimeout(access.WithCaller(x.conn.ctx, x.caller), min(timeout, maxTimeout))
 	x.cancel = cancel
 	return ctx
 }

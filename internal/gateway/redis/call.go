@@ -26,6 +26,8 @@ type call struct {
 	wrote             []written
 	// script is the hash of the script that the command runs.
 	script string
+	// aborted is set if the command was ended at a limit.
+	aborted bool
 	// ahead is what prefetch has found.
 	ahead *readResult
 }
@@ -38,6 +40,7 @@ func sessionCommands() map[string]func(*call) any {
 		"subscribe": subscribe, "psubscribe": subscribe, "ssubscribe": subscribe, "sunsubscribe": unsubscribe, "unsubscribe": unsubscribe, "punsubscribe": unsubscribe, "pubsub": pubsubCommand,
 		"flushdb": flushdb, "flushall": flushdb, "wait": wait, "script": scriptCommand,
 		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug, "sentinel": sentinel, "role": role,
+		"slowlog": slowlogCommand,
 	}
 }
 
@@ -57,7 +60,15 @@ func (s session) MayPublish(channel []byte) engine.Error {
 
 func (c *call) run() {
 	def, began := c.def, time.Now()
-	defer func() { c.metrics.count(def, time.Since(began)) }()
+	commands := [][][]byte{c.args}
+	if c.queue != nil && def != nil && def.Name == "exec" {
+		commands = append(commands, c.queue.commands...)
+	}
+	defer func() {
+		took := time.Since(began)
+		c.metrics.count(def, took)
+		c.logIfSlow(commands, took)
+	}()
 	if def != nil && def.Name == "select" && def.Fits(c.args) && c.queue == nil {
 		c.selectFailed = true // whatever refuses it
 	}

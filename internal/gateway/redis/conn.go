@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
 
 // conn is a connection, with what its client has set. Its goroutine runs commands that change that alone, and others in batches:
@@ -58,6 +59,8 @@ type conn struct {
 	mailbox  *tracking.Mailbox
 	state    atomic.Pointer[clientState]
 	activity activity
+	// requests has the times of those that the present commands have made.
+	requests slowlog.Collector
 	done     bool // after QUIT
 }
 
@@ -72,7 +75,7 @@ func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
 func (c *conn) serve() {
 	ctx, cancel := c.transport.Context(c.work)
 	defer cancel()
-	c.ctx = ctx
+	c.ctx = slowlog.WithCollector(ctx, &c.requests)
 	defer c.in.release()
 	defer c.in.ahead.close()
 	defer c.stopListening()
@@ -229,6 +232,7 @@ const crowdedBytes = 1 << 20
 // begin precedes commands that run at once.
 func (c *conn) begin(commands [][][]byte) {
 	c.push()
+	c.requests.Reset()
 	c.showActivity(commands[len(commands)-1])
 	c.track(commands)
 }
@@ -254,7 +258,11 @@ func (c *conn) run(commands [][][]byte) error {
 			c.cfg.Pool.GoFor(&others, next.run)
 		}
 	}
+	began := time.Now()
 	crowded := c.prefetch(gets) >= crowdedBytes
+	if len(gets) > 1 {
+		gets[0].logIfSlow(commands, time.Since(began))
+	}
 	for _, get := range gets {
 		switch {
 		case get.ahead != nil:

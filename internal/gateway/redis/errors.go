@@ -81,9 +81,9 @@ func errorText(err error) string {
 		return engine.ErrOverflow
 	case kverror.ReasonNotEnoughReplicas:
 		return "NOREPLICAS " + message
-	case kverror.ReasonDiskFull, kverror.ReasonPartitionFull:
+	case kverror.ReasonDiskFull, kverror.ReasonPartitionFull, kverror.ReasonNamespaceFull:
 		return "OOM " + message
-	case kverror.ReasonOverloaded, kverror.ReasonNotReady, kverror.ReasonStopping, kverror.ReasonContended:
+	case kverror.ReasonOverloaded, kverror.ReasonRateLimited, kverror.ReasonNotReady, kverror.ReasonStopping, kverror.ReasonContended:
 		return "TRYAGAIN " + message
 	}
 	return "ERR " + message

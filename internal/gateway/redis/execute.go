@@ -226,7 +226,7 @@ func (c *call) inRound(p *engine.Program, f engine.Footprint) (engine.Result, cl
 }
 
 func runInRound(ctx context.Context, cfg *Config, ns *topology.Namespace, p *engine.Program, keys [][]byte, writes bool) (r engine.Result, _ client.Receipt, _ error) {
-	result, receipt, err := cfg.Run(ctx, ns, keys, p.Encode(), !writes)
+	result, receipt, err := cfg.Run(ctx, ns, keys, p.Encode(), len(p.Commands), !writes)
 	_, shared := ns.Partition.OfAll(keys)
 	switch {
 	case err != nil && kverror.AsError(err).Reason == kverror.ReasonOutcomeUnknown:

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
@@ -63,6 +64,12 @@ func (c *call) infoSections() []infoSection {
 	if ns := c.cfg.Topology().Namespace(c.namespace); ns != nil {
 		channels, patterns = c.cfg.Hub.Topics(ns.ID)
 	}
+	id, limits := c.limits()
+	used := memory.HeapAlloc
+	if limits.MaxBytes > 0 { // programs compare it with maxmemory
+		used = c.cfg.Quota.Size(id)
+		peak = max(peak, used)
+	}
 	return []infoSection{
 		{"Server", []any{
 			"redis_version", version, "redis_mode", "standalone", "kvasir_version", c.cfg.Software, "os", runtime.GOOS, "arch_bits", strconv.IntSize,
@@ -71,14 +78,14 @@ func (c *call) infoSections() []infoSection {
 		}},
 		{"Clients", []any{"connected_clients", c.clients(), "maxclients", c.most, "blocked_clients", c.blocked.Load(), "tracking_clients", c.tracked.Clients()}},
 		{"Memory", []any{
-			"used_memory", memory.HeapAlloc, "used_memory_human", humanBytes(memory.HeapAlloc), "used_memory_rss", resident, "used_memory_rss_human", humanBytes(resident),
-			"used_memory_peak", peak, "used_memory_peak_human", humanBytes(peak), "used_memory_peak_perc", fmt.Sprintf("%.2f%%", 100*float64(memory.HeapAlloc)/float64(peak)),
-			"maxmemory", 0, "maxmemory_human", "0B", "maxmemory_policy", "noeviction",
+			"used_memory", used, "used_memory_human", humanBytes(used), "used_memory_rss", resident, "used_memory_rss_human", humanBytes(resident),
+			"used_memory_peak", peak, "used_memory_peak_human", humanBytes(peak), "used_memory_peak_perc", fmt.Sprintf("%.2f%%", 100*float64(used)/float64(peak)),
+			"maxmemory", limits.MaxBytes, "maxmemory_human", humanBytes(limits.MaxBytes), "maxmemory_policy", evictionPolicy(limits),
 			"mem_fragmentation_ratio", fmt.Sprintf("%.2f", float64(resident)/float64(memory.HeapAlloc)),
 		}},
 		{"Persistence", []any{"loading", 0, "rdb_bgsave_in_progress", 0, "aof_enabled", 1, "aof_rewrite_in_progress", 0}},
 		{"Stats", []any{
-			"total_connections_received", c.lastID.Load(), "total_commands_processed", c.metrics.served(), "evicted_keys", 0, "pubsub_channels", channels, "pubsub_patterns", patterns,
+			"total_connections_received", c.lastID.Load(), "total_commands_processed", c.metrics.served(), "evicted_keys", c.cfg.Quota.Evicted(id), "pubsub_channels", channels, "pubsub_patterns", patterns,
 			"keyspace_hits", c.cfg.Lookups.Hits.Load(), "keyspace_misses", c.cfg.Lookups.Misses.Load(),
 		}},
 		{"Replication", []any{"role", "master", "connected_slaves", c.replicas() - 1}},
@@ -87,12 +94,32 @@ func (c *call) infoSections() []infoSection {
 	}
 }
 
+// limits returns the identifier and the limits of the connection's namespace, if the client may use that.
+func (c *call) limits() (uint32, topology.Limits) {
+	t := c.cfg.Topology()
+	if ns := t.Namespace(c.namespace); ns != nil && c.caller.Uses(t, ns.Name) {
+		return ns.ID, ns.Limits
+	}
+	return 0, topology.Limits{}
+}
+
+// evictionPolicy returns maxmemory-policy. LRM is least recently modified.
+func evictionPolicy(l topology.Limits) string {
+	if l.Evict {
+		return "allkeys-lrm"
+	}
+	return "noeviction"
+}
+
 func seconds(t syscall.Timeval) string {
 	return fmt.Sprintf("%.6f", time.Duration(t.Nano()).Seconds())
 }
 
 // humanBytes writes a size as Redis does.
 func humanBytes(n uint64) string {
+	if n < 1024 {
+		return fmt.Sprint(n, "B")
+	}
 	size, units := float64(n), "BKMGT"
 	for ; size >= 1024 && len(units) > 1; units = units[1:] {
 		size /= 1024

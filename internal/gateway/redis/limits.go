@@ -61,7 +61,10 @@ func (c *conn) endReply(bytes int) {
 }
 
 // limitSettings are the limits that an operator can raise. Their refusals name them.
-var limitSettings = []string{topology.KeyMaxCommandBytes, topology.KeyMaxCommandTime, topology.KeyMaxScriptTime, "max_value_bytes", "max_partition_bytes"}
+var limitSettings = []string{topology.KeyMaxCommandBytes, topology.KeyMaxCommandTime, topology.KeyMaxScriptTime, "max_value_bytes", "max_partition_bytes", "max-bytes"}
+
+// abortLimits are those of them at which a command is ended while it runs.
+var abortLimits = limitSettings[:3]
 
 // failure returns the reply for the error of a command, and reports the error if Redis would have served the command.
 func (c *call) failure(err error) engine.Error {
@@ -80,6 +83,7 @@ func (c *call) reported(refusal engine.Error) engine.Error {
 	if i := slices.IndexFunc(limitSettings, func(name string) bool { return strings.Contains(string(refusal), name) }); i >= 0 {
 		limit = limitSettings[i]
 	}
+	c.aborted = slices.Contains(abortLimits, limit)
 	if c.metrics.refusals.WithLabelValues(limit).Inc(); c.refusalLog.Allow() {
 		attrs := []any{"namespace", c.namespace, "address", c.transport.RemoteAddr(), "reason", string(refusal)}
 		if c.def != nil {

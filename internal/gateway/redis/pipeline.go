@@ -220,6 +220,7 @@ func (c *conn) runWindow(w *window) (err error) {
 var errNoRoom = errors.New("there is no room for the replies")
 
 func (g *group) run(by path) {
+	defer func(began time.Time) { g.logIfSlow(g.commands, time.Since(began)) }(time.Now())
 	p := g.program(g.commands...)
 	f := p.Footprint()
 	p.ShortReply, p.Impatient = g.cfg.Topology().Level >= topology.LevelRedo, f.Any.Has(engine.Blocks)

@@ -28,6 +28,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -42,7 +43,7 @@ type Config struct {
 	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
 	RaiseLevel func(context.Context, topology.Level) error
 	// Run has an Interpreter run a program within a Paxos round: see coordinator.Run.
-	Run func(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, readOnly bool) ([]byte, *kvv1.Receipt, error)
+	Run func(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) ([]byte, *kvv1.Receipt, error)
 	// Hold makes other writes of some keys wait for a moment: see coordinator.Hold.
 	Hold func(ctx context.Context, namespace string, keys [][]byte, age *hlc.Timestamp) (release func())
 	// Cursors has those of SCAN.
@@ -55,6 +56,13 @@ type Config struct {
 	Hub *pubsub.Hub
 	// Scripts keeps and runs scripts.
 	Scripts *scriptshare.Service
+	// SlowLog gets the commands that were slow or aborted.
+	SlowLog *slowlog.Log
+	// Quota knows the namespaces with a size limit.
+	Quota interface {
+		Size(namespace uint32) uint64
+		Evicted(namespace uint32) uint64
+	}
 	// Guard checks who may do what.
 	Guard *access.Guard
 	// Transport secures connections.

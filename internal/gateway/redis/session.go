@@ -163,11 +163,16 @@ func config(c *call) any {
 		return c.setEvents(string(c.args[3]))
 	}
 	if !strings.EqualFold(string(c.args[1]), "get") || len(c.args) < 3 {
+		if len(c.args) > 2 && strings.HasPrefix(strings.ToLower(string(c.args[2])), "maxmemory") {
+			return engine.Errorf("ERR the size of a namespace is not set with CONFIG: use kvctl namespace set %s --max-bytes SIZE --when-full evict", c.namespace)
+		}
 		return engine.Error("ERR settings are changed with kvctl config set, not with CONFIG")
 	}
+	_, limits := c.limits()
 	values := map[string]string{
-		"appendonly": "yes", "save": "", "maxmemory": "0", "maxmemory-policy": "noeviction", "timeout": "0",
-		"databases": strconv.Itoa(database.Count), "maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes), eventsSetting: c.eventsValue(),
+		"appendonly": "yes", "save": "", "maxmemory": strconv.FormatUint(limits.MaxBytes, 10), "maxmemory-policy": evictionPolicy(limits), "timeout": "0",
+		"slowlog-log-slower-than": strconv.FormatInt(c.cfg.Topology().Settings.SlowRequest.Microseconds(), 10),
+		"databases":               strconv.Itoa(database.Count), "maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes), eventsSetting: c.eventsValue(),
 	}
 	maps.DeleteFunc(values, func(name, _ string) bool {
 		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return glob.Matches(bytes.ToLower(like), []byte(name)) })

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -106,21 +107,21 @@ func (l *limiter) wait(now time.Time) time.Duration {
 func (c *Coordinator) Waited(now time.Time, d time.Duration) { c.load.observe(now, d) }
 
 // admit accepts a request, or says why not. The caller must call leave.
-func (c *Coordinator) admit(deadline time.Time, op operation, now time.Time) error {
-	if err := c.inTime(deadline, op, now); err != nil {
+func (c *Coordinator) admit(a *admission, now time.Time) error {
+	if err := c.inTime(a.run.deadline, a.op, now); err != nil {
 		return err
 	}
-	if limit := c.load.limit.Load(); !c.load.enter(limit) {
+	if limit := c.load.limit.Load(); !c.load.enter(limit) && !(c.spares(a.namespace) && c.load.enter(limit+maxRequests/2)) {
 		return c.full(now)
 	}
-	if op != opPut {
+	if a.op != opPut {
 		return nil
 	}
 	limit, stalled := c.commits.limit.Load(), c.cfg.Stalled()
 	if stalled > 0 {
 		limit = min(limit, leastLimit)
 	}
-	if c.commits.enter(limit) {
+	if c.commits.enter(limit) || c.spares(a.namespace) && c.commits.enter(limit+maxRequests/2) {
 		return nil
 	}
 	c.load.leave()
@@ -130,8 +131,17 @@ func (c *Coordinator) admit(deadline time.Time, op operation, now time.Time) err
 	return overloaded(limit, "it serves %d writes, the most that it accepts while a commit takes %s", limit, c.commits.wait(now).Round(time.Millisecond))
 }
 
-func (c *Coordinator) leave(op operation) {
-	if op == opPut {
+// spares reports whether a namespace may exceed a bound, because others have used that up. ns may be nil.
+func (c *Coordinator) spares(ns *topology.Namespace) bool {
+	return ns != nil && c.cfg.Window.Modest(ns.ID)
+}
+
+func (a *admission) leave() {
+	c := a.run.c
+	if a.ticket.Cost() > 0 {
+		c.cfg.Window.Release(&a.ticket, time.Since(a.turn))
+	}
+	if a.op == opPut {
 		c.commits.leave()
 	}
 	c.load.leave()
@@ -145,8 +155,13 @@ func (c *Coordinator) inFlightLimit() int64 {
 	return int64(min(max(c.cfg.MemoryBytes/8, maxInFlightBytes/4), maxInFlightBytes))
 }
 
-// Free returns how many more requests the node would accept now.
-func (c *Coordinator) Free() int { return int(max(0, c.load.limit.Load()-c.load.busy.Load())) }
+// Free returns how many more requests the node would accept now. Among several namespaces, that depends on whose they are.
+func (c *Coordinator) Free() int {
+	if c.cfg.Window.Active() {
+		return maxRequests
+	}
+	return int(max(0, c.load.limit.Load()-c.load.busy.Load()))
+}
 
 // Full counts requests that arrived together and are refused, and returns the error for them. The node
 // serves as many as it can.

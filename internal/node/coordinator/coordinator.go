@@ -17,13 +17,17 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/node/usage"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -59,6 +63,12 @@ type Config struct {
 	PartitionFull func(p storage.Place, partition []byte) bool
 	// Interpret runs the programs of Run, also those that other nodes pass on. May be nil.
 	Interpret func(ctx context.Context, namespace string, program []byte, tx *Tx) (_ caspaxos.Verdict, reply []byte)
+	// Window, Usage and SlowLog are shared with other parts of the node. Default: ones of the coordinator's own.
+	Window  *fairshare.Window
+	Usage   *usage.Ledger
+	SlowLog *slowlog.Log
+	// Size returns that of a namespace with a size limit, in the whole cluster. Only such namespaces need it.
+	Size func(namespace uint32) uint64
 	// Pool runs the requests that have to wait. May be nil.
 	Pool *rpc.Pool
 	// Metrics registers the coordinator's metrics.
@@ -108,14 +118,20 @@ type Coordinator struct {
 	hot, hotPartitions hotKeys
 	vnodeLoads         vnodeLoads
 	traces             traces
-	// large has a value while a large program runs.
-	large   chan struct{}
+	// limited counts the requests in awaitLimits.
+	limited atomic.Int64
+	// large lets one large program run at a time. Namespaces take turns.
+	large   *fairqueue.Queue[uint32]
 	stats   *Stats
 	metrics *metrics
 }
 
 // New returns a coordinator. Close must be called.
 func New(cfg Config) *Coordinator {
+	if cfg.Window == nil {
+		cfg.Window, cfg.Usage = fairshare.New(nil, cfg.Metrics), usage.New(cfg.Fence.Topology, cfg.Metrics)
+		cfg.SlowLog = slowlog.New(cfg.Usage.NoteSlow)
+	}
 	c := &Coordinator{
 		cfg:            cfg,
 		load:           newLimiter(processorTarget, maxRequests),
@@ -125,7 +141,7 @@ func New(cfg Config) *Coordinator {
 		largePages:     semaphore.NewWeighted(maxLargePages),
 		checks:         semaphore.NewWeighted(256),
 		bulk:           newBulkWindow(max(int(math.Ceil(cfg.Cores)), 1), cfg.Reads),
-		large:          make(chan struct{}, 1),
+		large:          fairqueue.New[uint32](fairqueue.Config{Capacity: 1}),
 		stats:          newStats(),
 		metrics:        newMetrics(cfg.Metrics),
 	}
@@ -163,7 +179,7 @@ func (c *Coordinator) Stats() (gets, puts, scans Snapshot) {
 func (c *Coordinator) Drain(ctx context.Context) error {
 	ticker := time.NewTicker(5 * time.Millisecond)
 	defer ticker.Stop()
-	for c.load.busy.Load() > 0 {
+	for c.limited.Load() > 0 || c.load.busy.Load() > 0 {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():

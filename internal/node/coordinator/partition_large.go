@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -19,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
 
 // This file runs the programs that are too large for a round. The numbers of rules are those of internal/core/partition/workspace/DESIGN.md.
@@ -69,7 +71,7 @@ func (o partitionRound) noteLock() {
 		c := o.changes[i]
 		c.Sent = c.Sent || !c.ReadOnly // it may take effect although this attempt is answered before
 		h.next = &largeProgram{c, c.Transaction, c.namespace, c.program, c.ReadOnly, workspace.Config{
-			Rule: p.namespace.Partition, HeadKey: p.key, Head: h.rows, Version: o.versions[i], NoRoom: cmp.Or(o.found.NoRoom, o.noRoom()),
+			Rule: p.namespace.Partition, HeadKey: p.key, Head: h.rows, Version: o.versions[i], NoRoom: o.noRoom(),
 			NowMillis: max(o.c.cfg.Clock.Now(), o.ballot().Time.Millis(), o.found.Clock.Millis()), MaxBytes: p.topology.Settings.CommandBytes(o.c.cfg.MemoryBytes),
 		}}
 	}
@@ -82,7 +84,7 @@ func (h *partitionRegister) runLarge() {
 	if h.next == nil {
 		return
 	}
-	p, ended := h.next, make(chan struct{})
+	p, ended, began := h.next, make(chan struct{}), time.Now()
 	var o caspaxos.Outcome
 	var log partition.Log
 	var err error
@@ -99,7 +101,11 @@ func (h *partitionRegister) runLarge() {
 		}
 	}
 	r.began = time.Now() // pauses go by the time of a round
-	switch waits := slices.Index(r.changes, p.change); {
+	waits := slices.Index(r.changes, p.change)
+	if waits >= 0 {
+		p.change.spent.Of[slowlog.Program] += r.began.Sub(began)
+	}
+	switch {
 	case err != nil:
 		r.failIf(func(c *keyChange) bool { return c == p.change }, unavailable(err))
 	case o.Verdict != caspaxos.Blocked:
@@ -146,12 +152,11 @@ var maxLockReplyBytes = metamorphic.Limit("coordinator.maxLockReplyBytes", 4<<10
 // execute runs a large program, and stages its writes and its reply. A node runs one at a time, because each may take its share of the
 // memory.
 func (c *Coordinator) execute(ctx context.Context, ns *topology.Namespace, p *largeProgram) (o caspaxos.Outcome, log partition.Log, err error) {
-	select {
-	case c.large <- struct{}{}:
-		defer func() { <-c.large }()
-	case <-ctx.Done():
+	var turn fairqueue.Ticket[uint32]
+	if !c.large.Acquire(&turn, ns.ID, 1, ctx.Done()) {
 		return o, log, ctx.Err()
 	}
+	defer c.large.Leave(&turn)
 	store := c.newRowStore(ctx, ns, p.cfg.HeadKey)
 	program, err := store.detached(p.program)
 	if err != nil || program == nil {

@@ -169,7 +169,7 @@ func (o partitionRound) propose() (err error) {
 	h.pollFlush()
 	began, f := time.Now(), o.found
 	f.Decided = f.Decided || f.Record.Kind != 0 && f.Record.Version == h.ballot
-	f.Resolved, f.NoRoom, f.MayLock = o.c.resolved.has, cmp.Or(f.NoRoom, o.noRoom()), o.mayLock
+	f.Resolved, f.NoRoom, f.MayLock = o.c.resolved.has, o.noRoom(), o.mayLock
 	f.Enough = func() bool { return rows.readBytes > maxRoundReadBytes || time.Since(began) > maxRoundWork }
 	rows.flushDue, rows.flushAll = o.isFlushDue()
 	along := rows.flushDue && p.namespace.OneRoundTrip && f.Record.Kind != 0 && f.Record.Version == h.ballot
@@ -215,12 +215,13 @@ func (o partitionRound) learn() error {
 func (o partitionRound) noRoom() caspaxos.Verdict {
 	p := o.prepare
 	switch {
+	case o.found.NoRoom == caspaxos.NotWritable:
 	case len(o.c.cfg.Full()) > 0 && reasonOf(o.c.checkValue(p.topology, p.namespace.ID, p.vnode)) == kverror.ReasonDiskFull:
 		return caspaxos.DiskFull
 	case slices.ContainsFunc(p.pages, func(r *reply) bool { return r.page.GetFull() }):
 		return caspaxos.PartitionFull
 	}
-	return 0
+	return o.found.NoRoom
 }
 
 // updateWaiting is for the rows at which transactions have taken steps.

@@ -426,7 +426,7 @@ func TestUndeclaredRowsOfAStaleProposer(t *testing.T) {
 			}
 		}
 		for _, first := range []string{"p/0", "p/36"} {
-			last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte(first)}, []byte(first), true)
+			last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte(first)}, []byte(first), 1, true)
 			if string(last) != "p/40" {
 				t.Errorf("from %s, the links end at %q, %v", first, last, err)
 			}
@@ -442,7 +442,7 @@ func TestALargeProgramGetsEachRowFewTimes(t *testing.T) {
 		for i := range keys {
 			keys[i] = fmt.Append(nil, "p/", i)
 		}
-		if reply, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), keys, bytes.Join(keys, []byte(" ")), false); string(reply) != "ok" {
+		if reply, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), keys, bytes.Join(keys, []byte(" ")), 1, false); string(reply) != "ok" {
 			t.Fatalf("%q, %v", reply, err)
 		}
 		gets := 0
@@ -465,7 +465,7 @@ func TestALargeProgramWithoutTheLevel(t *testing.T) {
 			program = fmt.Append(program, " p/", i)
 		}
 		run := func(program []byte) *kverror.Error {
-			_, _, err := c.nodes[1].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte("p/0")}, program, false)
+			_, _, err := c.nodes[1].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte("p/0")}, program, 1, false)
 			return kverror.AsError(err)
 		}
 		for _, padded := range [][]byte{program, append(bytes.Repeat([]byte(" "), caspaxos.MaxReadBytes), program...)} {

@@ -290,7 +290,7 @@ func TestReadsDoNotKeepAHeadOpen(t *testing.T) {
 	withPartitions(t, func(t *testing.T, c *cluster) {
 		c.nodes[0].mustAppend("p/x", "p/y")
 		for range 20 {
-			if last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte("p/x")}, []byte("p/x"), true); string(last) != "p/y" {
+			if last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte("p/x")}, []byte("p/x"), 1, true); string(last) != "p/y" {
 				t.Fatal(last, err)
 			}
 			time.Sleep(10 * time.Millisecond)

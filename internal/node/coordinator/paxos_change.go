@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -42,6 +43,9 @@ type keyChange struct {
 	flush   bool
 	// resolved are transactions that this node knows to lock no key, for a proposer at another node.
 	resolved []record.Transaction
+	// spent has the times of its rounds since submittedAt. blockedAt is set while it waits for a lock.
+	spent                  slowlog.Times
+	submittedAt, blockedAt time.Time
 	// answer is called once, and must not block.
 	answer func(decision, error)
 }
@@ -49,6 +53,14 @@ type keyChange struct {
 // obsolete reports whether a change no longer has to be tried.
 func (c *keyChange) obsolete(now time.Time) bool {
 	return now.After(c.deadline) || c.withdrawn != nil && c.withdrawn.Load()
+}
+
+// mustStartBy returns startBy if that applies, and else zero.
+func (c *keyChange) mustStartBy() time.Time {
+	if c.named {
+		return time.Time{}
+	}
+	return c.startBy
 }
 
 func (c *keyChange) settles() bool { return c.Verb == caspaxos.Settle && c.Step == caspaxos.NoStep }

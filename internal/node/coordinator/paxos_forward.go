@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -109,7 +110,11 @@ func (c *Coordinator) proposeAt(r *run, node uint64, ns *topology.Namespace, reg
 	if err := c.cfg.Peers.Go(node, call, r.deadline, done); err != nil {
 		return decision{}, unavailable(err)
 	}
+	sent := time.Now()
 	res, err := receive(r, results)
+	there := slowlog.FromMicros(res.GetSpentUs(), res.GetSlowest())
+	change.spent.Add(&there)
+	change.spent.AddReplica(node, max(time.Since(sent)-there.Sum(), 0), 0)
 	if change.Sent = change.Sent || (err != nil || res.GetSent()) && !mutant.On("forwarded-as-new"); err == nil {
 		err = c.cfg.Clock.CheckAhead(hlc.Timestamp(res.GetNow()))
 	}
@@ -142,11 +147,15 @@ func (c *Coordinator) Propose(epoch uint64, op *replicav1.Propose, done func(*re
 	change := &keyChange{
 		Change: changeFromProto(op.GetChange()), named: true, deadline: time.Now().Add(time.Duration(op.GetTimeoutMs()) * time.Millisecond),
 		namespace: op.GetNamespaceName(), program: op.GetProgram(), keys: op.GetKeys(), query: partition.QueryFromProto(op.GetQuery()), flush: op.GetFlush(),
+		submittedAt: time.Now(),
 	}
 	change.answer = func(d decision, err error) {
 		res := &replicav1.ProposeResult{Failure: kverror.AsError(err).Proto()}
 		if err == nil {
 			res = decisionProto(d, change.settles())
+		}
+		if t := change.times(); t.Sum() >= noticeable {
+			res.SpentUs, res.Slowest = t.Micros(), t.Slowest
 		}
 		res.Sent, res.Now = change.Sent, uint64(c.cfg.Clock.Last())
 		done(res)

@@ -139,7 +139,7 @@ func TestARoundFetchesFewStaleRows(t *testing.T) {
 			c.nodes[0].plant(key, rowAt(ago(time.Minute), fmt.Sprint("p/", i+1)))
 			c.nodes[1].plant(key, rowAt(ago(time.Second), value))
 		}
-		last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte("p/end")}, []byte("p/0"), true)
+		last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte("p/end")}, []byte("p/0"), 1, true)
 		if fetched := c.nodes[0].receivedBytes.Load() >> 20; string(last) != "p/end" || fetched != 32 {
 			t.Errorf("the links end at %.10q after %d MiB, %v", last, fetched, err)
 		}
@@ -249,7 +249,7 @@ func TestAProgramThatDeclaresTooManyKeysForAMessage(t *testing.T) {
 		for i := range keys {
 			keys[i] = fmt.Append(nil, prefix, i)
 		}
-		if _, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), keys, keys[len(keys)-1], true); err != nil {
+		if _, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), keys, keys[len(keys)-1], 1, true); err != nil {
 			t.Errorf("the round has failed, with all its requests: %v", err)
 		}
 	})

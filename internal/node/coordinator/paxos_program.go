@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -37,6 +38,7 @@ func (c *Coordinator) await(r *run, ns *topology.Namespace, key []byte, change *
 	for c.submit(ns, key, change); !answered.Load(); {
 		r.waitForWake()
 	}
+	r.spent.Add(new(change.times()))
 	return d, err
 }
 
@@ -66,20 +68,33 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 }
 
 // Run has Config.Interpret run a program within a round, and returns its reply. Its writes take effect at most once. The keys are read in
-// advance. They must share a partition, or be one key. If the program is declined, the reply is nil, and nothing was written.
+// advance. They must share a partition, or be one key. If the program is declined, the reply is nil, and nothing was written. commands is
+// how many a client has sent, or 0 for work of the node itself.
 // REQUIRES: the namespace is conditional, and the cluster has topology.LevelFields.
-func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
-	r, a := c.ownGoroutine(ctx), admission{c, opPut, time.Now()}
+func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
+	r := c.ownGoroutine(ctx)
+	a := &admission{demand: demand{op: opPut, verb: "commands", bytes: len(program), adds: !readOnly}, run: r, ctx: ctx, began: time.Now()}
 	if r.extend(); readOnly {
 		a.op = opGet
 	}
-	for err := c.admit(r.deadline, a.op, a.began); err != nil; err = c.admit(r.deadline, a.op, time.Now()) {
-		c.metrics.refused.Inc()
-		if r.sleep(rand.N(patience / 10)); time.Since(a.began) > patience || r.err() != nil {
-			return nil, nil, err
-		}
+	if commands > 0 {
+		a.keys = max(commands, len(keys))
 	}
-	defer func() { a.end(err) }()
+	if len(keys) > 0 {
+		a.key = keys[0]
+	}
+	if err := a.beginPatiently(ns); err != nil {
+		a.charge(time.Now(), time.Since(a.began), err)
+		return nil, nil, err
+	}
+	var d decision
+	defer func() {
+		if a.replyBytes = len(reply); err == nil && d.Verdict == caspaxos.Aborted {
+			a.end(errAborted)
+		} else {
+			a.end(err)
+		}
+	}()
 	register := partition.HeadKey(nil)
 	if len(keys) > 0 {
 		register = bytes.Clone(ns.RegisterOf(keys[0]))
@@ -98,9 +113,8 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	}
 	r.extend()
 	change := &keyChange{program: program, keys: topology.Convert(keys, bytes.Clone), Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()}}}
-	d, err := c.awaitPatiently(r, ns, register, change)
-	if err == nil {
-		err = c.refusal(d, "write")
+	if d, err = c.awaitPatiently(r, ns, register, change); err == nil {
+		err = c.refusal(d, ns, "write")
 	}
 	c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
 	if err == nil && isAttachment(d.Reply) {
@@ -115,6 +129,28 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 		return nil, nil, kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "an earlier attempt has run, but its reply is no longer known: read the keys")
 	}
 	return d.Reply, d.receipt, nil
+}
+
+// errAborted is how the metrics count a program that was ended without an effect. Its client learns why from the reply.
+var errAborted = kverror.Errorf(codes.Aborted, "ABORTED", "the program was aborted")
+
+// beginPatiently is begin for a program.
+func (a *admission) beginPatiently(ns *topology.Namespace) error {
+	r, c := a.run, a.run.c
+	if err := a.awaitLimits(ns, time.Time{}); err != nil {
+		return err
+	}
+	for first := time.Now(); ; {
+		err := c.admit(a, time.Now())
+		if err == nil {
+			a.awaitShare(time.Time{})
+			return nil
+		}
+		c.metrics.refused.Inc()
+		if r.spend(slowlog.Processor, func() { r.sleep(rand.N(patience / 10)) }); time.Since(first) > patience || r.err() != nil {
+			return err
+		}
+	}
 }
 
 // patience is how long a program is repeated after refusals, as the client library would repeat it.
@@ -183,6 +219,7 @@ func (o *paxosRound) bindPrograms(host programHost) (cancel context.CancelFunc) 
 			}
 			o.asked[i].Program = func(tx *caspaxos.Tx) (caspaxos.Verdict, []byte) {
 				*shared = Tx{c: o.c, rows: host.rowsOf(tx), topology: o.prepare.topology, namespace: o.prepare.namespace, register: o.prepare.key}
+				defer func(began time.Time) { c.spent.Of[slowlog.Program] += time.Since(began) }(time.Now())
 				return o.c.interpret(ctx, c.namespace, c.program, shared)
 			}
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
 
 // proposer applies the changes of one key or partition, round after round, until none waits.
@@ -38,6 +39,7 @@ type proposer struct {
 // submit queues a change for a Paxos round of its key, or of the key's partition. It does not block.
 func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChange) {
 	change.Key, change.namespace = key, ns.Name
+	change.spent, change.submittedAt, change.blockedAt = slowlog.Times{}, time.Now(), time.Time{}
 	if register := ns.RegisterOf(key); !c.forward(ns, register, change) {
 		c.enqueue(ns, register, change)
 	}
@@ -251,6 +253,7 @@ func (r *proposer) round() error {
 	if err == nil {
 		err = o.execute()
 	}
+	r.chargeChanges()
 	if _, stale := err.(*staleError); stale {
 		r.c.rounds.refusals.WithLabelValues("epoch").Inc()
 	}
@@ -261,6 +264,7 @@ func (r *proposer) round() error {
 func (r *proposer) blockOn(ns *topology.Namespace, change *keyChange, o caspaxos.Outcome) {
 	c, locked := r.c, namespacedKey{ns.ID, string(o.LockedKey)}
 	change.trace.waits(o.Lock)
+	change.blockedAt = time.Now()
 	c.resolveBatcher.flush(o.Lock.Transaction, true)
 	if roundTime := time.Since(r.began); c.queues.block(locked, change, o.Lock) {
 		c.detach(func(r *run) { c.waitAndResolveLock(r, ns, locked, roundTime) })

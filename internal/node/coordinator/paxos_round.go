@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -54,6 +55,10 @@ func (r *proposer) newRound(t *topology.Topology, ns *topology.Namespace) (_ *pa
 		if !change.named && !change.Sent {
 			change.Since = o.versions[i].Time - 1 // no replica has heard of it
 		}
+		if !change.blockedAt.IsZero() {
+			change.spent.Of[slowlog.Lock] += r.began.Sub(change.blockedAt)
+			change.blockedAt = time.Time{}
+		}
 		change.Age = cmp.Or(change.Age, o.versions[i].Time)
 		o.asked[i] = change.Change
 		if tr == nil {
@@ -81,6 +86,7 @@ func (o *paxosRound) execute() error {
 	if err := own.learn(); err != nil {
 		return err
 	}
+	o.chargeChanges()
 	o.answer(own)
 	return nil
 }
@@ -96,8 +102,10 @@ func (o *paxosRound) decide(own registerRound, chained bool) error {
 		return err
 	}
 	o.found.Logged = o.prepare.namespace.Feed.On()
-	if o.prepare.namespace.ReadOnly {
+	if ns := o.prepare.namespace; ns.ReadOnly {
 		o.found.NoRoom = caspaxos.NotWritable
+	} else if o.c.isFull(ns) {
+		o.found.NoRoom = caspaxos.NamespaceFull
 	}
 	o.wrote = false
 	if err := own.propose(); err != nil {

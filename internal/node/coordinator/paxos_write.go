@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -74,6 +75,7 @@ type conditionalRequest struct {
 	of        mutation
 	limits    Limits
 	admission admission
+	admitted  bool
 	trace     *trace
 	// change is what waits for a round, unless err says why none is needed.
 	change *keyChange
@@ -83,12 +85,10 @@ type conditionalRequest struct {
 }
 
 func (q *conditionalRequest) serve(r *run) {
-	a, err := r.c.begin(r, opPut, q, q.limits.Arrived)
-	if err == nil {
-		q.admission = a
-		err = q.prepare(r)
+	q.admission.demand = writeOf(q.of.name, q.GetKey(), q.of.value)
+	if q.err = q.admission.begin(r, q, q.limits); q.err == nil {
+		q.admitted, q.err = true, q.prepare(r)
 	}
-	q.err = err
 }
 
 // prepare checks the request.
@@ -112,6 +112,7 @@ func (q *conditionalRequest) prepare(r *run) error {
 		q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "%s of a key in vnode %d of the conditional namespace %s: a majority of N=%d", q.of.name, t.VnodeOf(ns, q.GetKey()), ns.Name, ns.N)
 	}
 	q.change.deadline, q.change.startBy, q.change.trace, q.change.answer = q.limits.Deadline, q.limits.StartBy, q.trace, q.answer
+	q.admission.awaitShare(q.change.mustStartBy())
 	return nil
 }
 
@@ -126,9 +127,12 @@ func (q *conditionalRequest) answered() {
 // answer replies to the client.
 func (q *conditionalRequest) answer(d decision, err error) {
 	if err == nil {
-		err = q.c.refusal(d, q.of.name)
+		err = q.c.refusal(d, q.ns, q.of.name)
 	}
-	if q.admission.c != nil {
+	if q.change != nil {
+		q.spent.Add(new(q.change.times()))
+	}
+	if q.admitted {
 		q.admission.end(err)
 		q.c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
 	}
@@ -147,7 +151,7 @@ func (q *conditionalRequest) answer(d decision, err error) {
 }
 
 // refusal returns the error of a change that was refused, or nil.
-func (c *Coordinator) refusal(d decision, name string) error {
+func (c *Coordinator) refusal(d decision, ns *topology.Namespace, name string) error {
 	if d.Verdict == caspaxos.Applied {
 		return nil
 	}
@@ -186,6 +190,8 @@ func (c *Coordinator) refusal(d decision, name string) error {
 		return errReadOnly()
 	case caspaxos.PartitionFull:
 		return replica.ErrPartitionFull()
+	case caspaxos.NamespaceFull:
+		return errNamespaceFull(ns.Name)
 	case caspaxos.DiskFull:
 		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonDiskFull, "%s refused: the disks of too many replicas are nearly full (delete data, free space, or add nodes)", name).RetryIn(time.Second)
 	case caspaxos.RequestReused:
@@ -239,8 +245,8 @@ const batchRounds = 256
 const maxRefusalBytes = 40 << 20
 
 // conditionalBatch writes each key of a batch in a round of its own.
-func (c *Coordinator) conditionalBatch(run *run, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
-	changes := make([]*keyChange, len(r.GetOperations()))
+func (c *Coordinator) conditionalBatch(a *admission, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
+	run, changes := a.run, make([]*keyChange, len(r.GetOperations()))
 	for i, op := range r.GetOperations() {
 		of := mutation{verb: caspaxos.Put, name: "put", value: op.GetValue(), ttlMillis: op.GetTtlMs(), quorum: r.GetWriteQuorum()}
 		if op.GetDelete() {
@@ -254,12 +260,17 @@ func (c *Coordinator) conditionalBatch(run *run, startBy time.Time, r *kvv1.Batc
 	}
 	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(changes)), Epoch: t.Epoch}
 	var refusalBytes atomic.Int64
-	free := make(chan struct{}, batchRounds)
+	a.awaitShare(changes[0].mustStartBy())
+	atOnce := batchRounds
+	if changes[0].named { // the others have to start in time
+		atOnce = int(min(batchRounds, c.cfg.Window.Slice()))
+	}
+	free := make(chan struct{}, atOnce)
 	for i, change := range changes {
 		name := map[bool]string{true: "delete", false: "put"}[change.Verb == caspaxos.Delete]
 		change.answer = func(d decision, err error) {
 			if err == nil {
-				err = c.refusal(d, name)
+				err = c.refusal(d, ns, name)
 			}
 			if size := int64(len(partition.Shown(d.Present.Payload))); err != nil && size > 0 && refusalBytes.Add(size) > maxRefusalBytes {
 				err = kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest,
@@ -276,9 +287,10 @@ func (c *Coordinator) conditionalBatch(run *run, startBy time.Time, r *kvv1.Batc
 		c.noteKey(ns, r.GetOperations()[i].GetKey(), true)
 		c.submit(ns, r.GetOperations()[i].GetKey(), change)
 	}
-	for range batchRounds { // until the last one is answered
+	for range atOnce { // until the last one is answered
 		free <- struct{}{}
 	}
+	run.spent.Add(new(changes[len(changes)-1].times()))
 	return resp, nil
 }
 
@@ -287,7 +299,10 @@ func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, c
 	type answer struct {
 		i int
 		txn.Vote
+		spent slowlog.Times
 	}
+	var last slowlog.Times // of the change that was answered last
+	defer func() { r.spent.Add(&last) }()
 	votes, answers, submitted := make([]txn.Vote, len(keys)), make(chan answer, min(len(keys), batchRounds)), 0
 	for i := range votes {
 		votes[i].Err = context.DeadlineExceeded
@@ -297,7 +312,7 @@ func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, c
 			i, change := submitted, changeAt(submitted)
 			change.deadline = r.deadline
 			change.answer = func(d decision, err error) {
-				answers <- answer{i, txn.Vote{Outcome: d.Outcome, Err: err}}
+				answers <- answer{i, txn.Vote{Outcome: d.Outcome, Err: err}, change.times()}
 				r.wake()
 			}
 			if err := c.observeTimestamp(r, change.Floor()); err != nil { // else the first round would be in vain
@@ -310,7 +325,7 @@ func (c *Coordinator) changeAll(r *run, ns *topology.Namespace, keys [][]byte, c
 		if err != nil {
 			break
 		}
-		votes[a.i] = a.Vote
+		votes[a.i], last = a.Vote, a.spent
 	}
 	return votes
 }

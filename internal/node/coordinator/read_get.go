@@ -17,7 +17,7 @@ import (
 
 // Get reads a value. It does not block. done is called once, from any goroutine, and must not block.
 func (c *Coordinator) Get(ctx context.Context, limits Limits, r *kvv1.GetRequest, done func(*kvv1.GetResponse, error)) {
-	c.serve(ctx, limits, opGet, &getRequest{GetRequest: r, c: c, done: done})
+	c.serve(ctx, limits, demand{op: opGet, verb: "get", key: r.GetKey(), keys: 1}, &getRequest{GetRequest: r, c: c, done: done})
 }
 
 // getRequest is a client's get.
@@ -30,7 +30,13 @@ type getRequest struct {
 	done  func(*kvv1.GetResponse, error)
 }
 
-func (g *getRequest) execute(r *run) error {
+func (g *getRequest) execute(a *admission) error {
+	err := g.read(a.run)
+	a.replyBytes = len(g.resp.GetValue())
+	return err
+}
+
+func (g *getRequest) read(r *run) error {
 	if err := checkKey(g.GetKey()); err != nil && !g.GetRaw() {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -140,6 +141,7 @@ func (q *replicaCall) answered(answer *replicav1.Reply, err error) {
 	}
 	if r.err == nil {
 		q.c.latency.observe(r.node, time.Since(q.sent))
+		q.run.lastReplier.Store(r.node)
 		if q.payloads != nil && !q.payloads.Add(q.run.ctx, len(r.raw)+len(r.page.GetRows())) {
 			r.Record, r.raw, r.page, r.err = record.Record{}, nil, nil, q.payloads.Err()
 		}
@@ -155,7 +157,11 @@ func (q *replicaCall) answered(answer *replicav1.Reply, err error) {
 		}
 	}
 	good := r.err == nil
+	sample := fairshare.Sample{Node: r.node, Bytes: len(r.raw) + len(r.page.GetRows()), Sent: q.sent, Shared: answer.GetShared()}
 	q.to <- r
+	if good {
+		q.c.cfg.Window.Observe(sample)
+	}
 	q.run.replied(good)
 }
 

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -12,7 +13,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
+	"github.com/kvasirdb/kvasir/internal/node/usage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
 
 // Limits bound a request.
@@ -24,6 +28,8 @@ type Limits struct {
 	// StartBy is the time after which a write no longer gets a version: its client may have sent it to
 	// another node by then, and have written again. Default: no limit.
 	StartBy time.Time
+	// Waited is how long it has waited for a processor before it arrived.
+	Waited time.Duration
 }
 
 func (l *Limits) setDefaults() {
@@ -39,7 +45,7 @@ func (l *Limits) setDefaults() {
 type keyRequest interface {
 	message
 	// execute returns when the request has succeeded or failed.
-	execute(*run) error
+	execute(*admission) error
 	// answer replies to the client. It does not block.
 	answer(error)
 }
@@ -48,22 +54,22 @@ type keyRequest interface {
 type keyRun struct {
 	run
 	keyRequest
-	op      operation
-	arrived time.Time
-	err     error
+	admission admission
+	limits    Limits
+	err       error
 }
 
 // serve answers a request. It does not block.
-func (c *Coordinator) serve(ctx context.Context, limits Limits, op operation, q keyRequest) {
+func (c *Coordinator) serve(ctx context.Context, limits Limits, d demand, q keyRequest) {
 	limits.setDefaults()
-	k := &keyRun{keyRequest: q, op: op, arrived: limits.Arrived}
+	k := &keyRun{keyRequest: q, admission: admission{demand: d}, limits: limits}
 	k.start(c, ctx, limits.Deadline, k)
 }
 
 func (k *keyRun) serve(r *run) {
-	var a admission
-	if a, k.err = r.c.begin(r, k.op, k, k.arrived); k.err == nil {
-		k.err = k.execute(r)
+	a := &k.admission
+	if k.err = a.begin(r, k, k.limits); k.err == nil {
+		k.err = k.execute(a)
 		a.end(k.err)
 	}
 }
@@ -79,44 +85,63 @@ type message interface {
 	GetToken() uint64
 }
 
-// admission is a request that counts as being served until end is called.
+// admission is a request that counts as being served from begin to end. It must not be copied in between.
 type admission struct {
-	c     *Coordinator
-	op    operation
+	demand
+	run *run
+	// ctx says who asks. That of the run may change.
+	ctx   context.Context
 	began time.Time
+	// namespace and account are nil if the request is not accounted for.
+	namespace *topology.Namespace
+	account   *usage.Account
+	// ticket is its place in the window since turn, if it needs one.
+	ticket fairshare.Ticket
+	turn   time.Time
+	// replyBytes is set by the request before it ends.
+	replyBytes int
 }
 
-// begin admits a request. The caller must call end with the outcome.
-func (c *Coordinator) begin(r *run, op operation, m message, now time.Time) (admission, error) {
-	a := admission{c, op, now}
-	if err := c.cfg.Refuse(); err != nil {
-		return a, err
+// begin admits a request. Unless it fails, the caller must call end with the outcome.
+func (a *admission) begin(r *run, m message, limits Limits) error {
+	c := r.c
+	a.run, a.ctx, a.began, r.spent.Of[slowlog.Processor] = r, r.ctx, limits.Arrived, limits.Waited
+	_, ns, _ := c.namespace(m.GetNamespace()) // the request finds out why there is none
+	err := c.cfg.Refuse()
+	if err == nil {
+		err = a.awaitLimits(ns, limits.StartBy)
 	}
-	if err := r.ctx.Err(); err != nil {
-		return a, err // the client may have sent the write to another node by now
+	// If the context has ended, the client may have sent the write to another node.
+	if err = cmp.Or(err, r.ctx.Err()); err == nil {
+		if err = c.admit(a, a.began); err != nil {
+			c.metrics.refused.Inc()
+		}
 	}
-	if err := c.admit(r.deadline, op, a.began); err != nil {
-		c.metrics.refused.Inc()
-		return a, err
+	if err != nil {
+		a.charge(time.Now(), time.Since(a.began), err)
+		return err
 	}
-	if err := c.catchUpWithClient(r, op, m); err != nil {
+	if err = c.catchUpWithClient(r, a.op, m); err != nil {
 		a.end(err)
-		return a, err
+	} else if !a.waitsLater {
+		a.awaitShare(time.Time{})
 	}
-	return a, nil
+	return err
 }
 
-func (a admission) end(err error) {
-	a.c.leave(a.op)
+func (a *admission) end(err error) {
 	a.count(err)
+	a.leave()
 }
 
-// count notes that the request has been answered.
-func (a admission) count(err error) {
-	now := time.Now()
+// count notes that the request has been answered. The figures of the node leave out its wait for a rate limit, which more nodes would
+// not shorten.
+func (a *admission) count(err error) {
+	c, now := a.run.c, time.Now()
 	took := now.Sub(a.began)
-	a.c.stats.record(a.op, now, took, err)
-	a.c.metrics.observe(a.op, took, err)
+	c.stats.record(a.op, now, took-a.run.spent.Of[slowlog.Rate], err)
+	c.metrics.observe(a.op, took, err)
+	a.charge(now, took, err)
 }
 
 // catchUpWithClient brings this node up to what the client knows: its epoch and its latest timestamp. One from the

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
 
 // run is a request under way. Its code reads from top to bottom and waits where it has to, and yet it has no goroutine of
@@ -38,6 +39,9 @@ type run struct {
 	wakeCh chan struct{}
 	// payloads, unless it is nil, counts the values that its prepare phases read.
 	payloads *rpc.ReadAhead
+	// spent says where its time has gone. lastReplier is the replica that has answered its reads last.
+	spent       slowlog.Times
+	lastReplier atomic.Uint64
 }
 
 // task is what a run does.
@@ -256,7 +260,14 @@ func receive[T any](r *run, from <-chan T) (v T, err error) {
 // gather asks until enough have replied, and reports whether they have. ask asks the next candidate, hedge says that this is
 // only because a reply is late. heard takes the replies that have come, and returns how many have replied or failed since the
 // beginning.
-func (r *run) gather(g *request.Gathering, began time.Time, ask func(hedge bool), heard func() (replied, failed int, err error)) (bool, error) {
+func (r *run) gather(g *request.Gathering, began time.Time, ask func(hedge bool), heard func() (replied, failed int, err error)) (enough bool, _ error) {
+	defer func() {
+		var last uint64
+		if enough {
+			last = r.lastReplier.Load()
+		}
+		r.spent.AddReplica(last, time.Since(began), 0)
+	}()
 	if !g.All {
 		r.repliesNeeded.Store(int32(g.Want))
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -41,9 +42,8 @@ var firstPageRecords = metamorphic.Limit("coordinator.firstPageRecords", 1000, 8
 // Scan returns one page of a namespace's records in key order. Each record is what a quorum read of its
 // key would have returned at some moment during the scan. In a conditional namespace, a page within a partition is one moment.
 func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.ScanResponse, err error) {
-	run := c.ownGoroutine(ctx)
-	admission, err := c.begin(run, opScan, r, time.Now())
-	if err != nil {
+	run, admission := c.ownGoroutine(ctx), &admission{demand: demand{op: opScan, verb: "scan", key: r.GetPrefix(), keys: 1}}
+	if err := admission.begin(run, r, Limits{Arrived: time.Now()}); err != nil {
 		return nil, err
 	}
 	defer func() { admission.end(err) }()
@@ -65,6 +65,8 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 	scans := c.scans
 	if s.head != nil { // it takes about as long as a few gets, so it waits for its turn
 		scans = c.partitionScans
+	}
+	if s.head != nil || c.spares(ns) {
 		if err := scans.Acquire(ctx, 1); err != nil {
 			return nil, err
 		}
@@ -86,6 +88,7 @@ func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.Sc
 	if err := c.observeTimestamp(run, s.newest); err != nil {
 		return nil, err
 	}
+	admission.replyBytes = s.page.SizeVT()
 	return s.page, nil
 }
 
@@ -316,8 +319,13 @@ func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) 
 		p := parts[next]
 		next++
 		share := func(all int) uint32 { return uint32(min(all, all*(len(p.full)+len(p.header))/len(s.vnodes)*9/8)) }
+		sent := time.Now()
 		done := func(r *replicav1.Reply, err error) {
+			s.run.lastReplier.Store(p.node)
 			replies <- reply{p, r, err}
+			if err == nil {
+				s.c.cfg.Window.Observe(fairshare.Sample{Node: p.node, Bytes: r.SizeVT(), Sent: sent, Shared: r.GetShared()})
+			}
 			s.run.wake()
 		}
 		if err := s.c.cfg.Peers.Go(p.node, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{

@@ -18,7 +18,7 @@ const window = 30 * time.Second
 // again and again, and merging histograms costs more than the rest of a node's status.
 const snapshotAge = 2 * time.Second
 
-// operation is a class of requests.
+// operation is a class of requests, in the order of the first counters of package usage.
 type operation int
 
 const (

@@ -28,7 +28,7 @@ import (
 // Commit applies all operations of a request at one moment, or none. Like Put it does not block.
 func (c *Coordinator) Commit(ctx context.Context, limits Limits, r *kvv1.CommitRequest, done func(*kvv1.CommitResponse, error)) {
 	limits.setDefaults()
-	q := &commitRequest{CommitRequest: r, arrived: limits.Arrived, done: done}
+	q := &commitRequest{CommitRequest: r, limits: limits, done: done}
 	c.background.Add(1)
 	q.start(c, ctx, limits.Deadline, q)
 }
@@ -37,21 +37,21 @@ func (c *Coordinator) Commit(ctx context.Context, limits Limits, r *kvv1.CommitR
 type commitRequest struct {
 	run
 	*kvv1.CommitRequest
-	arrived time.Time
-	done    func(*kvv1.CommitResponse, error)
-	trace   *trace
+	limits Limits
+	done   func(*kvv1.CommitResponse, error)
+	trace  *trace
 	// operations has for each key the index of its last operation, conditions that of the one with its condition.
 	operations, conditions []int
 }
 
 // serve holds the request's admission until the locks are resolved, so that resolving cannot fall behind new transactions.
 func (q *commitRequest) serve(r *run) {
-	a, err := r.c.begin(r, opPut, q, q.arrived)
-	if err != nil {
+	a := &admission{demand: writesOf("transaction", q.GetOperations())}
+	if err := a.begin(r, q, q.limits); err != nil {
 		q.done(nil, err)
 		return
 	}
-	defer r.c.leave(opPut)
+	defer a.leave()
 	q.trace = r.c.traces.begin(r.ctx, q.GetTrace())
 	defer q.trace.finish()
 	q.execute(r, func(resp *kvv1.CommitResponse, err error) {
@@ -425,7 +425,7 @@ func (tx *txnAttempt) unlockKey(i int, a lockResult) {
 // abortError returns the error for the client of an aborted transaction.
 func (q *commitRequest) abortError(tx *txnAttempt) error {
 	for i, v := range tx.votes {
-		if why := q.c.refusal(decision{Outcome: v.Outcome}, "transaction"); why != nil && v.Verdict == caspaxos.ConditionFailed {
+		if why := q.c.refusal(decision{Outcome: v.Outcome}, tx.namespace, "transaction"); why != nil && v.Verdict == caspaxos.ConditionFailed {
 			return aboutKey(why, tx.keys[i], q.conditions[i])
 		} else if why != nil {
 			return aboutKey(why, tx.keys[i], q.operations[i])

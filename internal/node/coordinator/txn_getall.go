@@ -22,7 +22,11 @@ import (
 
 // GetAll reads several keys as they were at one moment. Like Get it does not block.
 func (c *Coordinator) GetAll(ctx context.Context, limits Limits, r *kvv1.GetAllRequest, done func(*kvv1.GetAllResponse, error)) {
-	c.serve(ctx, limits, opGet, &getAllRequest{GetAllRequest: r, c: c, done: done})
+	d := demand{op: opGet, verb: "get all", keys: max(len(r.GetKeys()), 1)}
+	if len(r.GetKeys()) > 0 {
+		d.key = r.GetKeys()[0]
+	}
+	c.serve(ctx, limits, d, &getAllRequest{GetAllRequest: r, c: c, done: done})
 }
 
 // getAllRequest is a client's get of several keys.
@@ -52,7 +56,13 @@ func (s keySnapshot) equal(o keySnapshot) bool {
 // maxOptimisticReads is how often the keys are read before they are locked.
 var maxOptimisticReads = metamorphic.Limit("coordinator.maxOptimisticReads", 4, 2)
 
-func (g *getAllRequest) execute(r *run) (err error) {
+func (g *getAllRequest) execute(a *admission) error {
+	err := g.readAll(a.run)
+	a.replyBytes = g.resp.SizeVT()
+	return err
+}
+
+func (g *getAllRequest) readAll(r *run) (err error) {
 	if _, g.ns, err = g.c.conditionalNamespace(r, g.GetNamespace()); err != nil {
 		return err
 	}

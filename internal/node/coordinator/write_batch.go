@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -10,7 +11,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -20,10 +23,30 @@ const maxBatchOperations = 10_000
 
 // Batch writes several keys: one commit per replica and vnode, and a result for each operation.
 // startBy is as in Limits.
-func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest) (_ *kvv1.BatchResponse, err error) {
-	own := c.ownGoroutine(ctx)
-	admission, err := c.begin(own, opPut, r, time.Now())
-	if err != nil {
+func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest) (*kvv1.BatchResponse, error) {
+	d := writesOf("batch", r.GetOperations())
+	d.waitsLater = true
+	return c.batch(ctx, startBy, r, d)
+}
+
+// EvictRecords is Batch for the node's own deletes, which must not wait behind the writes that need the room.
+func (c *Coordinator) EvictRecords(ctx context.Context, ns *topology.Namespace, r *kvv1.BatchRequest) (*kvv1.BatchResponse, error) {
+	r.Namespace = ns.Name
+	return c.batch(ctx, time.Time{}, r, demand{op: opPut})
+}
+
+// writesOf describes the writes of several keys.
+func writesOf(verb string, ops []*kvv1.BatchOperation) demand {
+	d := demand{op: opPut, verb: verb, keys: max(len(ops), 1)}
+	for _, op := range slices.Backward(ops) {
+		d.key, d.bytes, d.adds = op.GetKey(), d.bytes+len(op.GetKey())+len(op.GetValue()), d.adds || !op.GetDelete()
+	}
+	return d
+}
+
+func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest, d demand) (_ *kvv1.BatchResponse, err error) {
+	own, admission := c.ownGoroutine(ctx), &admission{demand: d}
+	if err := admission.begin(own, r, Limits{Arrived: time.Now(), StartBy: startBy}); err != nil {
 		return nil, err
 	}
 	defer func() { admission.end(err) }()
@@ -39,13 +62,16 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		return nil, err
 	}
 	if ns.Conditional {
-		return c.conditionalBatch(own, startBy, r, t, ns)
+		return c.conditionalBatch(admission, startBy, r, t, ns)
 	}
 	needsRounds := func(op *kvv1.BatchOperation) bool {
 		return op.GetCondition() != nil || wantsOnce(op.GetAttempt(), r.GetEpoch(), ns)
 	}
 	if i := slices.IndexFunc(r.GetOperations(), needsRounds); i >= 0 {
 		return nil, kverror.AsError(t.ErrNotConditional(ns.Name)).With("operation", i)
+	}
+	if d.adds && c.isFull(ns) {
+		return nil, errNamespaceFull(ns.Name)
 	}
 	parts := map[uint32]*batchPart{}
 	var first record.Version
@@ -68,23 +94,21 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 			entry.Record, version = record.Encode(rec), first
 		}
 		first = version
-		p.sent = append(p.sent, len(p.operations))
+		p.sent, p.cost = append(p.sent, len(p.operations)), p.cost+fairshare.Cost(1, len(entry.GetRecord()))
 		p.indexes, p.operations = append(p.indexes, i), append(p.operations, op)
 		p.entries, p.versions = append(p.entries, entry), append(p.versions, version)
 	}
+	admission.awaitShare(time.Time{})
 	size := r.SizeVT()
 	bulk := len(r.GetOperations()) >= bulkOperations || size >= bulkBytes
 	if bulk { // the records have their versions, so this is like a delay of the network
-		defer c.bulk.enter(ctx, int64(size), own.deadline)()
-	}
-	for _, p := range parts { // all are under way before the first is waited for
-		p.err = p.start()
+		var leave func()
+		own.spend(slowlog.Share, func() { leave = c.bulk.enter(ctx, int64(size), own.deadline) })
+		defer leave()
 	}
 	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(r.GetOperations())), Epoch: t.Epoch}
+	own.spent.Add(c.replicateParts(slices.Collect(maps.Values(parts))))
 	for _, p := range parts {
-		if p.err == nil {
-			p.err = p.awaitQuorum()
-		}
 		for i, index := range p.indexes {
 			resp.Results[index] = &kvv1.BatchResult{Error: kverror.AsError(p.err).Proto()}
 			if p.err == nil {
@@ -96,6 +120,26 @@ func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		c.awaitStragglers(parts, own.deadline)
 	}
 	return resp, nil
+}
+
+// replicateParts returns when each part has its quorum or has failed, with the times of the slowest one. All are under way at once, unless
+// that would fill the links and commits that other namespaces need.
+func (c *Coordinator) replicateParts(parts []*batchPart) *slowlog.Times {
+	longest, started, underWay := &slowlog.Times{}, 0, int64(0)
+	began, limit := time.Now(), time.Until(parts[0].run.deadline)/4
+	for i, p := range parts {
+		for ; started < len(parts) && (started == i || underWay < c.cfg.Window.Slice() || time.Since(began) > limit); started++ {
+			next := parts[started]
+			next.err, underWay = next.start(), underWay+next.cost
+		}
+		if underWay -= p.cost; p.err == nil {
+			p.err = p.awaitQuorum()
+		}
+		if p.run.spent.Sum() > longest.Sum() {
+			longest = &p.run.spent
+		}
+	}
+	return longest
 }
 
 func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) error {
@@ -139,6 +183,8 @@ type batchPart struct {
 	versions   []record.Version
 	// sent has for each entry of the last attempt which operation it is of.
 	sent []int
+	// cost is as in package fairshare.
+	cost int64
 	err  error
 }
 

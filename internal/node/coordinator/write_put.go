@@ -26,7 +26,7 @@ func (c *Coordinator) Put(ctx context.Context, limits Limits, r *kvv1.PutRequest
 			})
 		return
 	}
-	c.serve(ctx, limits, opPut, &writeRequest{
+	c.serve(ctx, limits, writeOf("put", r.GetKey(), r.GetValue()), &writeRequest{
 		writeMessage: r, c: c, verb: "put", startBy: limits.StartBy,
 		value: r.GetValue(), ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), newRecord: (*writeRequest).newValue,
 		done: func(receipt *kvv1.Receipt, err error) { done(&kvv1.PutResponse{Receipt: receipt}, err) },
@@ -43,10 +43,15 @@ func (c *Coordinator) Delete(ctx context.Context, limits Limits, r *kvv1.DeleteR
 			})
 		return
 	}
-	c.serve(ctx, limits, opPut, &writeRequest{
+	c.serve(ctx, limits, writeOf("delete", r.GetKey(), nil), &writeRequest{
 		writeMessage: r, c: c, verb: "delete", startBy: limits.StartBy, newRecord: (*writeRequest).newTombstone,
 		done: func(receipt *kvv1.Receipt, err error) { done(&kvv1.DeleteResponse{Receipt: receipt}, err) },
 	})
+}
+
+// writeOf describes the write of one key.
+func writeOf(verb string, key, value []byte) demand {
+	return demand{op: opPut, verb: verb, key: key, keys: 1, bytes: len(key) + len(value), adds: value != nil, waitsLater: true}
 }
 
 // writeMessage is what clients' writes of one key have in common.
@@ -75,7 +80,8 @@ type writeRequest struct {
 	done      func(*kvv1.Receipt, error)
 }
 
-func (w *writeRequest) execute(r *run) error {
+func (w *writeRequest) execute(a *admission) error {
+	r := a.run
 	t, ns, err := w.c.namespaceRetry(r, w.GetNamespace())
 	if err != nil {
 		return err
@@ -85,6 +91,9 @@ func (w *writeRequest) execute(r *run) error {
 	}
 	if err := checkWrite(w.GetKey(), w.value, w.ttlMillis, t, ns); err != nil {
 		return err
+	}
+	if w.verb == "put" && w.c.isFull(ns) {
+		return errNamespaceFull(ns.Name)
 	}
 	w.c.noteKey(ns, w.GetKey(), true)
 	spec, err := quorumOf("write_quorum", w.GetWriteQuorum(), ns)
@@ -101,6 +110,7 @@ func (w *writeRequest) execute(r *run) error {
 	if w.write.entries, err = w.encode(nil); err != nil {
 		return err
 	}
+	a.awaitShare(time.Time{})
 	if err := w.write.start(); err != nil {
 		return err
 	}

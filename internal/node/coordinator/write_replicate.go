@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -60,6 +61,7 @@ type replicatedWrite struct {
 	// target, the carrier.
 	hinted  []uint64
 	carrier uint64
+	sent    time.Time
 	mu      struct {
 		sync.Mutex
 		request.Write
@@ -76,6 +78,9 @@ type replicatedWrite struct {
 		// acknowledgements say that the write needed. overtakenBy is the latest time of such a record.
 		overtaken   []uint32
 		overtakenBy hlc.Timestamp
+		// last is the latest target that has replied while the write was waited for, and disk what it has needed to store the records.
+		last uint64
+		disk time.Duration
 	}
 }
 
@@ -106,7 +111,7 @@ func (c *Coordinator) newWrite(job writeJob) (*replicatedWrite, error) {
 	for _, e := range job.entries {
 		w.size += int64(len(e.GetKey())+len(e.GetRecord())) + 512
 	}
-	if limit := c.inFlightLimit(); c.writing.Add(w.size) > limit {
+	if limit := c.inFlightLimit(); c.writing.Add(w.size) > limit && !(w.size <= rpc.LargeBytes && c.writing.Load() < limit+limit/8 && c.spares(job.namespace)) {
 		c.writing.Add(-w.size)
 		c.metrics.refused.Inc()
 		return nil, overloaded(limit, "%d bytes of writes are under way, the most that it accepts", limit)
@@ -201,6 +206,7 @@ func (w *replicatedWrite) send() {
 	w.mu.Waiting = len(live) + 1 // one for the sending itself
 	w.mu.Acked = make([]uint64, 0, len(live))
 	now := time.Now()
+	w.sent = now
 	deadline := now.Add(writeTimeout + rpc.TransferTime(w.size))
 	for i := 0; w.trace != nil && i < len(live); i++ {
 		w.trace.add(kvv1.TraceEvent_KIND_SENT, w.name(live[i]), "")
@@ -249,7 +255,7 @@ func (w *replicatedWrite) newDelivery(n uint64, now, deadline time.Time, pause t
 
 func (d *delivery) send() {
 	if err := d.c.cfg.Peers.Go(d.node, &d.call, d.deadline, d.answered); err != nil {
-		d.replied(d.node, err)
+		d.replied(d.node, 0, err)
 	}
 }
 
@@ -265,7 +271,10 @@ func (d *delivery) answered(reply *replicav1.Reply, err error) {
 	if result := reply.GetApply(); err == nil && result.GetOvertakenBy() != 0 {
 		d.overtaken(d.node, result)
 	}
-	d.replied(d.node, err)
+	if err == nil {
+		d.c.cfg.Window.Observe(fairshare.Sample{Node: d.node, Write: true, Bytes: int(d.size), Sent: d.sent, Shared: reply.GetShared()})
+	}
+	d.replied(d.node, time.Duration(reply.GetApply().GetDiskUs())*time.Microsecond, err)
 }
 
 // need is how many of the slots that reads go by must have the records.
@@ -274,8 +283,11 @@ func (w *replicatedWrite) need() int { return w.goals[0].Need }
 func (w *replicatedWrite) name(node uint64) string { return w.topology.NodeName(node) }
 
 // replied notes a target's reply. It runs on a link's goroutine and does not block.
-func (w *replicatedWrite) replied(node uint64, err error) {
+func (w *replicatedWrite) replied(node uint64, disk time.Duration, err error) {
 	w.mu.Lock()
+	if !w.mu.Reached() || w.isCopy(node) {
+		w.mu.last, w.mu.disk = node, disk
+	}
 	if err == nil {
 		w.acknowledged(node)
 	} else {
@@ -405,6 +417,7 @@ func (w *replicatedWrite) end() {
 // wait returns when enough slots have the records, and all copies that the write has to wait for; when that has become
 // impossible; or when the time is over.
 func (w *replicatedWrite) wait() error {
+	defer w.chargeRun()
 	settled, err := w.evaluate()
 	if settled {
 		return err
@@ -429,6 +442,20 @@ func (w *replicatedWrite) wait() error {
 			w.evict()
 		}
 	}
+}
+
+// chargeRun counts the time since the write was sent for its run. If the run has given up, a replica that has not replied is to blame.
+func (w *replicatedWrite) chargeRun() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	node, disk := w.mu.last, w.mu.disk
+	if w.mu.Verdict() == request.Open {
+		targets := writeTargets(w.slots)
+		if i := slices.IndexFunc(targets, func(n uint64) bool { return !slices.Contains(w.mu.Acked, n) && !slices.Contains(w.mu.Failed, n) }); i >= 0 {
+			node, disk = targets[i], 0
+		}
+	}
+	w.run.spent.AddReplica(node, time.Since(w.sent), disk)
 }
 
 // outOfTime is the error of a write that is not settled when its time is over.

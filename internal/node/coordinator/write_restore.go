@@ -21,9 +21,8 @@ import (
 // Restore stores records of a backup with the versions that they had. It returns when as many replicas have them as for any
 // other write, and all copies for reports that writes wait for.
 func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *kvv1.RestoreResponse, err error) {
-	own := c.ownGoroutine(ctx)
-	admission, err := c.begin(own, opPut, r, time.Now())
-	if err != nil {
+	own, admission := c.ownGoroutine(ctx), &admission{demand: demand{op: opPut, verb: "restore", keys: max(len(r.GetRecords()), 1), bytes: r.SizeVT(), adds: true}}
+	if err := admission.begin(own, r, Limits{Arrived: time.Now()}); err != nil {
 		return nil, err
 	}
 	defer func() { admission.end(err) }()
@@ -35,6 +34,9 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 		}
 		if ns.ReadOnly {
 			return errReadOnly()
+		}
+		if c.isFull(ns) {
+			return errNamespaceFull(ns.Name)
 		}
 		if t.Linked(ns.ID) {
 			return errRestoreLinked(ns)
@@ -97,7 +99,7 @@ func (c *Coordinator) conditionalRestore(r *run, ns *topology.Namespace, records
 		}}
 	})
 	for _, v := range votes {
-		if err := cmp.Or(v.Err, c.refusal(decision{Outcome: v.Outcome}, "restore")); err != nil {
+		if err := cmp.Or(v.Err, c.refusal(decision{Outcome: v.Outcome}, ns, "restore")); err != nil {
 			return err
 		}
 	}

@@ -34,7 +34,7 @@ func (c *Coordinator) SetTTL(ctx context.Context, limits Limits, r *kvv1.SetTTLR
 		return
 	}
 	change := &ttlChange{SetTTLRequest: r}
-	c.serve(ctx, limits, opPut, &writeRequest{
+	c.serve(ctx, limits, writeOf("new TTL", r.GetKey(), nil), &writeRequest{
 		writeMessage: r, c: c, verb: "new TTL", startBy: limits.StartBy,
 		ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), newRecord: change.newRecord,
 		done: func(receipt *kvv1.Receipt, err error) {

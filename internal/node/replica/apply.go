@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -16,18 +17,22 @@ import (
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// apply joins the records of all writes of the frame into the store in one commit, and replies when that
-// is on disk.
+// writeGroup is writes of a frame that share a commit.
+type writeGroup struct {
+	calls          []*replicav1.Call
+	records, bytes int
+	// delay is how long they wait for compactions.
+	delay time.Duration
+}
+
+// apply joins the records of all writes of the frame into the store, and replies when they are on disk. They share one commit, unless
+// some namespaces have to wait for compactions: the others do not wait with them.
 func (f *frame) apply() {
 	if len(f.applies) == 0 {
 		return
 	}
-	records, bytes := 0, 0
-	for _, c := range f.applies {
-		for _, e := range c.GetApply().GetEntries() {
-			records, bytes = records+1, bytes+len(e.GetKey())+len(e.GetRecord())
-		}
-	}
+	began := time.Now()
+	groups, bytes := byNamespace(f.applies)
 	defer f.waitingBytes.Add(-int64(bytes))
 	if err := f.admitBehind(f.waitingBytes.Add(int64(bytes)) - int64(bytes)); err != nil {
 		for _, c := range f.applies {
@@ -35,9 +40,47 @@ func (f *frame) apply() {
 		}
 		return
 	}
-	f.cfg.Store.Disk.Pace(records, bytes)
-	bulk := records >= bulkRecords*len(f.applies)
-	buffer := f.borrowWrites(records)
+	for i, g := range groups {
+		groups[i].delay = f.cfg.Store.Disk.Pace(g.calls[0].GetApply().GetNamespace(), g.records, g.bytes)
+	}
+	slices.SortStableFunc(groups, func(a, b writeGroup) int { return cmp.Compare(a.delay, b.delay) })
+	for len(groups) > 0 {
+		g := groups[0]
+		if g.delay > 0 {
+			time.Sleep(g.delay - time.Since(began))
+		}
+		for groups = groups[1:]; len(groups) > 0 && groups[0].delay == g.delay; groups = groups[1:] {
+			g.calls, g.records = append(slices.Clip(g.calls), groups[0].calls...), g.records+groups[0].records
+		}
+		f.applyGroup(g, began)
+	}
+}
+
+// byNamespace returns a group for each namespace, and the size of all. It reorders the calls, but not those of one namespace.
+func byNamespace(calls []*replicav1.Call) (groups []writeGroup, bytes int) {
+	order := func(a, b *replicav1.Call) int {
+		return cmp.Compare(a.GetApply().GetNamespace(), b.GetApply().GetNamespace())
+	}
+	if !slices.IsSortedFunc(calls, order) {
+		slices.SortStableFunc(calls, order)
+	}
+	for len(calls) > 0 {
+		g, n := writeGroup{}, 0
+		for ; n < len(calls) && order(calls[0], calls[n]) == 0; n++ {
+			for _, e := range calls[n].GetApply().GetEntries() {
+				g.records, g.bytes = g.records+1, g.bytes+len(e.GetKey())+len(e.GetRecord())
+			}
+		}
+		g.calls, calls = calls[:n], calls[n:]
+		groups, bytes = append(groups, g), bytes+g.bytes
+	}
+	return groups, bytes
+}
+
+// applyGroup makes one commit of writes that have waited since began.
+func (f *frame) applyGroup(g writeGroup, began time.Time) {
+	bulk := g.records >= bulkRecords*len(g.calls)
+	buffer := f.borrowWrites(g.records)
 	defer f.returnWrites(buffer)
 	writes := (*buffer)[:0]
 	var hints []storage.Hint
@@ -45,9 +88,9 @@ func (f *frame) apply() {
 	var newest hlc.Timestamp
 	// A promise that is made from here on waits until the records are visible.
 	applying := f.cfg.Store.GC.BeginApply()
-	accepted := f.applies[:0]
+	accepted := g.calls[:0]
 	var ends []int // of the records of accepted calls in writes
-	for _, c := range f.applies {
+	for _, c := range g.calls {
 		with, latest, err := f.accept(writes, c, bulk)
 		own := with[len(writes):]
 		if err == nil {
@@ -74,7 +117,7 @@ func (f *frame) apply() {
 	if err == nil {
 		credit = f.credit(accepted)
 	}
-	usual := &replicav1.Reply_Apply{Apply: &replicav1.ApplyResult{CreditBytes: credit}}
+	usual := &replicav1.Reply_Apply{Apply: &replicav1.ApplyResult{CreditBytes: credit, DiskUs: uint64(time.Since(began).Microseconds())}}
 	for i, c := range accepted {
 		result, callErr := usual, err
 		if err == nil && len(commit.Refused()) > 0 && c.GetApply().GetSource() != replicav1.Source_SOURCE_HINT {
@@ -119,7 +162,7 @@ func (r *Replica) returnWrites(buffer *[]storage.Write) {
 
 // withOvertaken returns the result of a call, whose records end before end in their commit, with those that were overtaken.
 func withOvertaken(usual *replicav1.Reply_Apply, op *replicav1.Apply, overtaken []storage.Overtaken, end int) *replicav1.Reply_Apply {
-	own := &replicav1.ApplyResult{CreditBytes: usual.Apply.CreditBytes}
+	own := &replicav1.ApplyResult{CreditBytes: usual.Apply.CreditBytes, DiskUs: usual.Apply.DiskUs}
 	begin := end - len(op.GetEntries())
 	for _, o := range overtaken {
 		if o.Index >= begin && o.Index < end {

@@ -31,6 +31,9 @@ func (f *frame) check(c *replicav1.Call, namespace uint32, vnode uint32, want ac
 	if ns == nil || int(vnode) >= len(t.Ring) {
 		return f.refuse(kverror.ReasonStaleEpoch, "the namespace or vnode is not in the topology of epoch %s", topology.EpochString(t.Epoch))
 	}
+	if f.cfg.Window != nil && (c.GetRead() != nil || c.GetApply().GetSource() == replicav1.Source_SOURCE_FIRST_HAND) {
+		f.cfg.Window.Note(ns)
+	}
 	changed := max(ns.ChangedEpoch, t.Ring[vnode].ChangedEpoch)
 	if mutant.On("not-owner-accepted") {
 		changed = ns.ChangedEpoch

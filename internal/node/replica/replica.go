@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -60,6 +61,8 @@ type Config struct {
 	// Relay and Propose pass a call to the coordinator of this node. They do not block. May be nil.
 	Relay   func(call *replicav1.Call, done func(*replicav1.RelayResult))
 	Propose func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult))
+	// Window learns which namespaces the replica serves. May be nil.
+	Window *fairshare.Window
 	// PartitionFull reports whether a partition has reached its greatest size. May be nil.
 	PartitionFull func(p storage.Place, partition []byte) bool
 }
@@ -272,7 +275,7 @@ func (f *frame) answer(c *replicav1.Call, reply *replicav1.Reply, err error) {
 	if err != nil {
 		reply = &replicav1.Reply{Error: f.asError(err).Proto()}
 	}
-	reply.Id = c.GetId()
+	reply.Id, reply.Shared = c.GetId(), f.cfg.Window != nil && f.cfg.Window.Shared()
 	f.reply(reply)
 }
 

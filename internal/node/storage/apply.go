@@ -58,6 +58,8 @@ type Commit struct {
 	keys  []storeKey
 	// repeated is nil until addedVersion needs it.
 	repeated map[string]*record.Version
+	// sizes has the records of the batch that LiveSizes has counted.
+	sizes map[string]valueSize
 	// applied is set when the batch has something to sync.
 	applied bool
 	// refused are the writes that were not stored because of a greater ballot.
@@ -189,6 +191,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		}
 		if changed[i] = c.batch.Count() > before; changed[i] {
 			c.noteAdded(c.keys[i].bytes, w.Decoded.Version)
+			s.Sizes.note(c, c.keys[i], w)
 		}
 		if !w.Repair || !changed[i] {
 			continue

@@ -132,6 +132,7 @@ func (i *Ingest) ingest(ctx context.Context) error {
 		s.Trees.touch(i.place, k[placeKeyLen:])
 	}
 	s.heads.Delete(i.place)
+	s.Sizes.places.Delete(i.place)
 	return nil
 }
 

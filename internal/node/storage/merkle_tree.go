@@ -13,6 +13,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
@@ -62,8 +63,9 @@ type merkleLeaf struct {
 	hash  MerkleHash
 	// records are those in the hash, bytes their keys and values. removable are those left out, since
 	// the certificate allows to remove them.
-	records, removable uint32
-	bytes              uint64
+	// keys are those of the records that count for Use.Keys.
+	records, removable, keys uint32
+	bytes                    uint64
 	// dead counts the records in the hash that may be removed one day, oldestDead is
 	// when the first of them may.
 	dead       uint32
@@ -241,7 +243,9 @@ func (h *leafHasher) add(key, encoded []byte) error {
 		}
 		l.start = string(key)
 	}
-	l.records++
+	if l.records++; rec.Kind == record.Value && !partition.IsReserved(key) {
+		l.keys++
+	}
 	l.unfinished = l.unfinished || len(rec.Fields) > 0 && rec.NeedsCleanup()
 	l.bytes += uint64(len(key) + len(encoded))
 	if dies {

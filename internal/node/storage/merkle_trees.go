@@ -14,6 +14,7 @@ import (
 // MerkleTrees holds the Merkle trees of a store, at most so many leaves in all.
 type MerkleTrees struct {
 	*engine
+	sizes   *LiveSizes
 	leaves  atomic.Int64
 	clock   atomic.Int64
 	read    atomic.Uint64 // bytes read to hash them
@@ -67,9 +68,10 @@ func (ts *MerkleTrees) touch(p Place, key []byte) {
 	}
 }
 
-// forget drops the trees of some places, and their indexes of open heads.
+// forget drops the trees of some places, their indexes of open heads, and their sizes.
 func (ts *MerkleTrees) forget(matches func(Place) bool) {
 	ts.forgetHeads(matches)
+	ts.sizes.Forget(matches)
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	for p, t := range ts.byPlace {
@@ -231,6 +233,7 @@ func (ts *MerkleTrees) use(p Place) (u Use, ok bool) {
 		}
 		u.Records += uint64(l.records)
 		u.Bytes += l.bytes
+		u.Keys += uint64(l.keys)
 	}
 	return u, true
 }

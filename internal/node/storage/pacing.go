@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"maps"
 	"sync"
 	"time"
 
@@ -16,6 +17,8 @@ const (
 	minPaceRate = 256 << 10
 	// maxPaceDelay bounds the delay of one commit, so that it ends before its caller gives up.
 	maxPaceDelay = time.Second
+	// ownBurst is how far a namespace may be ahead of its share without waiting.
+	ownBurst = 100 * time.Millisecond
 	// memTableOverhead is about what a memtable needs for an entry besides its key and record.
 	memTableOverhead = 64
 )
@@ -26,6 +29,9 @@ const (
 // The headroom is how many bytes may still be written before a limit is reached. While compactions or flushes are behind, writes are
 // admitted at headroom/paceHorizon bytes a second at most, so that it never runs out. But a compaction frees headroom only at its end, and
 // writers would take all of it at once and then wait for the next. So sustainedRate spreads them out.
+//
+// Each namespace also has a clock of its own, which runs at an equal share of the rate (Zhang, "Virtual clock", 1990). A commit waits for
+// the earlier of the two clocks. So a namespace that writes less than its share never waits for the debts of the others.
 type pacer struct {
 	// changed is signalled when Pebble has begun or ended a flush or a compaction.
 	changed chan struct{}
@@ -38,6 +44,10 @@ type pacer struct {
 		// next is when the writes that were admitted are paid for.
 		next    time.Time
 		delayed time.Duration
+		// own has next for the namespaces that have written of late, and rate is the last one that was admitted.
+		own    map[uint32]time.Time
+		pruned time.Time
+		rate   float64
 		// total is the size of all writes.
 		total uint64
 	}
@@ -80,11 +90,14 @@ func (p *pacer) rotated() {
 	p.mu.room, p.mu.written = p.mu.room-p.mu.written, 0
 }
 
-// admit returns how long a commit of a size has to wait.
-func (p *pacer) admit(bytes int, now time.Time) time.Duration {
+// admit returns how long a commit of a namespace has to wait.
+func (p *pacer) admit(namespace uint32, bytes int, now time.Time) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	wait := p.reserve(bytes, now)
+	if own, shared := p.reserveOwn(namespace, bytes, now); shared {
+		wait = min(wait, own)
+	}
 	if wait < time.Millisecond { // a later commit pays for it
 		return 0
 	}
@@ -110,8 +123,38 @@ func (p *pacer) reserve(bytes int, now time.Time) time.Duration {
 		rate = min(rate, headroom/paceHorizon.Seconds())
 	}
 	rate = max(rate, minPaceRate)
-	wait := min(max(m.next.Sub(now), 0), maxPaceDelay)
-	m.next = now.Add(wait + time.Duration(float64(bytes)/rate*float64(time.Second)))
+	m.rate = rate
+	return advance(&m.next, now, bytes, rate)
+}
+
+// reserveOwn is reserve for the clock of a namespace. shared is false if no other one has written of late.
+// REQUIRES: p.mu is held.
+func (p *pacer) reserveOwn(namespace uint32, bytes int, now time.Time) (wait time.Duration, shared bool) {
+	m := &p.mu
+	if m.own == nil {
+		m.own = map[uint32]time.Time{}
+	}
+	if now.Sub(m.pruned) >= time.Second {
+		m.pruned = now
+		maps.DeleteFunc(m.own, func(_ uint32, next time.Time) bool { return now.Sub(next) >= time.Second })
+	}
+	next, known := m.own[namespace]
+	writers := len(m.own)
+	if !known {
+		writers++
+	}
+	wait = advance(&next, now, bytes, m.rate/float64(writers))
+	m.own[namespace] = next
+	return wait - min(wait, ownBurst), writers > 1
+}
+
+// advance moves a clock by the time that some bytes take at a rate, and returns how far it was ahead.
+func advance(next *time.Time, now time.Time, bytes int, rate float64) time.Duration {
+	wait := min(max(next.Sub(now), 0), maxPaceDelay)
+	// A small commit, which may not wait at all, must not cancel the debt of a large one.
+	if paid := now.Add(wait + time.Duration(float64(bytes)/rate*float64(time.Second))); paid.After(*next) {
+		*next = paid
+	}
 	return wait
 }
 
@@ -122,10 +165,10 @@ func (p *pacer) demand() (bytes uint64, behind bool) {
 	return p.mu.total, p.mu.behind
 }
 
-// Pace delays a writer, by a second at most, if compactions are behind. It is to be called before Apply, with the number of records and
-// the size of their keys and encodings.
-func (d *Disk) Pace(records, bytes int) {
-	time.Sleep(d.pacer.admit(bytes+records*memTableOverhead, time.Now()))
+// Pace returns how long a writer has to wait because compactions are behind: a second at most. It is to be called before Apply, with the
+// number of records and the size of their keys and encodings.
+func (d *Disk) Pace(namespace uint32, records, bytes int) time.Duration {
+	return d.pacer.admit(namespace, bytes+records*memTableOverhead, time.Now())
 }
 
 // Paced returns the sum of the delays of Pace.

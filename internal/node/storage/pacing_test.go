@@ -19,7 +19,7 @@ func pacedLoad(t *testing.T, p *pacer, began time.Time, compactedPerSecond, deep
 	shape, written, compacting, compacted, idle := lsmShape{levels: 4}, 0, 0, began, began
 	for now := began; now.Sub(began) < time.Duration(len(seconds))*time.Second; {
 		seconds[now.Sub(began)/time.Second] += commit
-		wait := p.admit(commit, now)
+		wait := p.admit(1, commit, now)
 		now = now.Add(wait + time.Second*commit/(1<<30))
 		if written += commit; written%pacedMemTable == 0 {
 			p.rotated()
@@ -63,7 +63,7 @@ func TestPacerForgetsASlowPeriod(t *testing.T) {
 	pacedLoad(t, p, began, 8<<20, 3)
 	p.observe(lsmShape{levels: 4}, pacedMemTable, began.Add(2*time.Minute))
 	for now := began.Add(3 * time.Minute); p.mu.written < 3*pacedMemTable; now = now.Add(time.Millisecond) {
-		if wait := p.admit(1<<20, now); wait > 0 {
+		if wait := p.admit(1, 1<<20, now); wait > 0 {
 			t.Fatalf("a minute after the last compaction, a commit waits for %s", wait)
 		}
 	}
@@ -113,7 +113,7 @@ func TestPacerCountsRowsAndHints(t *testing.T) {
 		"with hints": {plain, []Hint{{Target: 2, Seq: 1, Write: plain}, {Target: 3, Seq: 2, Write: plain}}, 3},
 	} {
 		before, _ := s.Disk.pacer.demand()
-		s.Disk.Pace(1, len(c.write.Key)+len(c.write.Record))
+		s.Disk.Pace(1, 1, len(c.write.Key)+len(c.write.Record))
 		commit, err := s.Apply([]Write{c.write}, c.hints)
 		noError(t, err)
 		noError(t, commit.Wait())
@@ -144,5 +144,26 @@ func TestCompactionsRestOnlyForReaders(t *testing.T) {
 		if (rested - c.want).Abs() > leastRest {
 			t.Errorf("%s: they rest for %s, want %s", name, rested, c.want)
 		}
+	}
+}
+
+// A namespace that writes little does not wait for the debts of one that writes much, and that one is slowed as if it were alone.
+func TestPacingIsFair(t *testing.T) {
+	waits := func(withQuiet bool) (busy, quiet time.Duration) {
+		var p pacer
+		now := time.Now()
+		p.observe(lsmShape{sublevels: 100}, 64<<20, now)
+		for range 100 {
+			wait := p.admit(1, 500_000, now)
+			if busy += wait; withQuiet {
+				quiet += p.admit(2, 200, now)
+			}
+			now = now.Add(wait)
+		}
+		return busy, quiet
+	}
+	alone, _ := waits(false)
+	if busy, quiet := waits(true); quiet > 0 || alone == 0 || busy < alone*8/10 {
+		t.Errorf("the quiet namespace waits %s, and the busy one %s; alone %s", quiet, busy, alone)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // Place names the records of one namespace in one vnode.
@@ -103,6 +105,8 @@ func (s *Store) Namespaces() (out []uint32, err error) {
 type Use struct {
 	// Records counts tombstones too; Bytes are of keys and encoded records.
 	Records, Bytes uint64
+	// Keys counts the values among them, without the records that partitions reserve for themselves.
+	Keys uint64
 }
 
 // useSample is how many records of a place are read at most to tell what it holds.
@@ -124,7 +128,8 @@ func (s *Store) Use(p Place) Use {
 	if err != nil || disk <= sample.Bytes || sample.Bytes == 0 {
 		return sample
 	}
-	return Use{Records: uint64(float64(disk) / float64(sample.Bytes) * float64(sample.Records)), Bytes: disk}
+	scale := float64(disk) / float64(sample.Bytes)
+	return Use{Records: uint64(scale * float64(sample.Records)), Bytes: disk, Keys: uint64(scale * float64(sample.Keys))}
 }
 
 // sample counts the first records of a range, without reading blob files, and reports whether there are more.
@@ -135,10 +140,22 @@ func (e *engine) sample(lower, upper []byte) (u Use, more bool, _ error) {
 	}
 	for more = it.First(); more && u.Records < useSample; more = it.Next() {
 		value := it.LazyValue()
-		u.Records++
+		if u.Records++; !partition.IsReserved(it.Key()[placeKeyLen:]) && !isTombstone(value) {
+			u.Keys++
+		}
 		u.Bytes += uint64(len(it.Key()) - placeKeyLen + value.Len())
 	}
 	return u, more, it.Close()
+}
+
+// isTombstone reads no blob file, since no tombstone is that long.
+func isTombstone(value pebble.LazyValue) bool {
+	if value.Len() > 4<<10 {
+		return false
+	}
+	encoded, _, _ := value.Value(nil) // what cannot be read is no key either
+	rec, _ := record.Decode(encoded)
+	return rec.Kind != record.Value
 }
 
 // TableBytes returns about how much space a place takes in tables, without reading it.

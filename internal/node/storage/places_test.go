@@ -16,6 +16,7 @@ func TestUse(t *testing.T) {
 		for i := range n {
 			w := treeWrite(fmt.Sprintf("key-%05d", i), 7, 1)
 			want.Records++
+			want.Keys++
 			want.Bytes += uint64(len(w.Key) + len(w.Record))
 			writes = append(writes, w)
 		}

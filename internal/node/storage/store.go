@@ -106,6 +106,8 @@ type Store struct {
 	Dirty DirtyVnodes
 	// Trees are the Merkle trees by which repair compares replicas.
 	Trees MerkleTrees
+	// Sizes counts what the namespaces with a size limit have.
+	Sizes LiveSizes
 	// GC keeps the promises and GC certificates under which dead records are removed.
 	GC GC
 	// Logs are the logs of changes that watches read.
@@ -195,6 +197,7 @@ func newStore(cfg Config) *Store {
 	s.GC.engine, s.GC.trees, s.GC.writing = e, &s.Trees, newChanMutex()
 	s.GC.applies.waiting = newChanMutex()
 	s.GC.applies.current.Store(newCohort())
+	s.Sizes.store, s.Trees.sizes = s, &s.Sizes
 	s.Logs.store, s.Logs.writing = s, newChanMutex()
 	s.Quarantines.engine = e
 	r := &s.BitRot

@@ -96,7 +96,7 @@ func (s *Sweeper) pass(ctx context.Context) error {
 			continue
 		}
 		if err = cmp.Or(s.resumeLocks(ctx, ns, p), err); !ns.ReadOnly && !backup.Unfinished(ns.Name) { // a restore may store pages before their owners
-			err = cmp.Or(s.sweepPages(ctx, ns, p), s.sweepSegments(ctx, ns, p), err)
+			err = cmp.Or(s.SweepPages(ctx, ns, p), s.sweepSegments(ctx, ns, p), err)
 		}
 	}
 	return err
@@ -147,7 +147,8 @@ func (b *batch) inVain() float64 {
 	return others / (others + float64(b.suspects) + 1)
 }
 
-func (s *Sweeper) sweepPages(ctx context.Context, ns *topology.Namespace, p storage.Place) (err error) {
+// SweepPages deletes the pages of a place that are garbage, in the partitions whose rounds this node runs.
+func (s *Sweeper) SweepPages(ctx context.Context, ns *topology.Namespace, p storage.Place) (err error) {
 	for start := partition.PagePrefix(nil); start != nil && err == nil && ctx.Err() == nil; {
 		var b batch
 		began := time.Now()
@@ -216,7 +217,7 @@ func (s *Sweeper) run(ctx context.Context, ns *topology.Namespace, b *batch) err
 	programs.SetLimit(partitionsAtOnce)
 	for name, program := range b.programs {
 		programs.Go(func() error {
-			reply, _, err := s.cfg.Coordinator.Run(ctx, ns, [][]byte{[]byte(name)}, program, false)
+			reply, _, err := s.cfg.Coordinator.Run(ctx, ns, [][]byte{[]byte(name)}, program, 0, false)
 			if deleted, _ := binary.Uvarint(reply[min(len(reply), 1):]); deleted > 0 {
 				s.swept.Add(float64(deleted))
 				s.deleted.Store(true)

@@ -229,6 +229,6 @@ func addOthers() {
 	add("flushdb flushall", -1, none, session|Cluster|AllKeys|Writes, bySession)
 	add("wait", 3, none, session|Cluster|Sleeps|NoMulti, bySession)
 	add("debug", -2, none, session|Sleeps|NoMulti, bySession)
-	add("script client config sentinel", -2, none, session, bySession)
+	add("script client config sentinel slowlog", -2, none, session, bySession)
 	add("command info", -1, none, session, bySession)
 }

@@ -41,10 +41,10 @@ var shared = []string{"control/clusterstate", "control/placement", "control/devc
 // not use another, and neither does one group of commands. The package of the folder itself is above all of them.
 var layers = map[string][][]string{
 	"node": {
-		{"storage", "procstat", "labels"},
+		{"storage", "procstat", "labels", "fairshare", "usage"},
 		{"replica"},
 		{"coordinator", "handoff", "antientropy", "feed"},
-		{"reporting", "backupjob", "scrub", "partitionsize", "sweeper", "clusterlink", "stalecopy", "topocache", "peers"},
+		{"reporting", "backupjob", "scrub", "partitionsize", "sweeper", "quota", "clusterlink", "stalecopy", "topocache", "peers"},
 	},
 	"cli": {
 		{"terminal"},

@@ -325,6 +325,22 @@ func MaySee(ctx context.Context, user string) bool {
 	return !c.enforced(t) || c.Who().User == user || c.rights(t, "")&topology.Operate != 0
 }
 
+// Has reports whether the caller of a context has a right for the namespace with an identifier. It notes nothing.
+func Has(ctx context.Context, namespace uint32, right topology.Rights) bool {
+	c := CallerOf(ctx)
+	if c == nil {
+		return true
+	}
+	t := c.guard.cfg.Topology()
+	s := c.authorization(t)
+	return !c.enforced(t) || s.err == nil && (s.rights == nil || includes(s.rights.In(namespace), right))
+}
+
+// WithCaller returns a context of which From names the caller, for a request that has come through a gateway.
+func WithCaller(ctx context.Context, c *Caller) context.Context {
+	return context.WithValue(ctx, callerKey{}, c)
+}
+
 func orDefault(namespace string) string { return cmp.Or(namespace, topology.DefaultNamespace) }
 
 // notedRights returns the rights for a namespace whose use is noted.

@@ -107,6 +107,10 @@ var needs = map[string]need{
 	adminv1.StatusService_GetNodeUse_FullMethodName:            {callers: withRight, right: topology.Operate},
 	adminv1.StatusService_GetHotKeys_FullMethodName:            {callers: withRight, right: topology.Operate},
 
+	// They leave out what the caller has no right to.
+	adminv1.UsageService_GetNamespaceUse_FullMethodName: {callers: knownUsers},
+	adminv1.UsageService_GetSlowRequests_FullMethodName: {callers: knownUsers},
+
 	adminv1.RepairService_GetRepairStatus_FullMethodName:   {callers: withRight, right: topology.Operate},
 	adminv1.RepairService_StartRepair_FullMethodName:       {callers: withRight, right: topology.Operate, changes: true},
 	adminv1.RepairService_PauseRepair_FullMethodName:       {callers: withRight, right: topology.Operate, changes: true},
@@ -121,6 +125,7 @@ var needs = map[string]need{
 	adminv1.ProcessService_Restart_FullMethodName:    {callers: withRight, right: topology.Operate, changes: true},
 
 	replicav1.ReplicaService_Link_FullMethodName:       {callers: onlyProcesses},
+	adminv1.QuotaService_ExchangeSizes_FullMethodName:  {callers: onlyProcesses},
 	adminv1.PositionService_Compare_FullMethodName:     {callers: onlyProcesses},
 	adminv1.BackupService_Run_FullMethodName:           {callers: onlyProcesses},
 	adminv1.BackupService_Archive_FullMethodName:       {callers: onlyProcesses},

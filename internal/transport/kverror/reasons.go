@@ -52,6 +52,10 @@ const (
 	ReasonDiskFull = "DISK_FULL"
 	// ReasonPartitionFull: the partition has reached its greatest size.
 	ReasonPartitionFull = "PARTITION_FULL"
+	// ReasonNamespaceFull: the namespace has reached its size limit.
+	ReasonNamespaceFull = "NAMESPACE_FULL"
+	// ReasonRateLimited: the namespace has reached its rate limit at the node.
+	ReasonRateLimited = "RATE_LIMITED"
 	// ReasonCorrupt: stored bytes are damaged.
 	ReasonCorrupt = "CORRUPT"
 	// ReasonDeadline: the deadline passed.
@@ -146,6 +150,8 @@ var effects = map[string]effect{
 	ReasonWrongPort:         nothingDone,
 	ReasonNoWay:             maybeDone,
 	ReasonPartitionFull:     nothingDone,
+	ReasonNamespaceFull:     nothingDone,
+	ReasonRateLimited:       nothingDone,
 	ReasonDiskFull:          nothingDone,
 	ReasonCorrupt:           maybeDone,
 	ReasonDeadline:          maybeDone,

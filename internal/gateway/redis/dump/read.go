@@ -2,6 +2,7 @@ package dump
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"iter"
@@ -82,6 +83,25 @@ func (k Key) Len() (int, error) {
 	reply, err := k.Do(lengths[k.Type], k.Name)
 	n, _ := reply.(int64)
 	return int(n), err
+}
+
+// Highest returns the members of a sorted set with the highest scores, at most n.
+func (k Key) Highest(n int) ([]Member, error) {
+	reply, err := k.Do("zrevrange", k.Name, "0", strconv.Itoa(n-1), "withscores")
+	if err != nil {
+		return nil, err
+	}
+	return (&reader{Key: k}).members(reply), nil
+}
+
+// SizeBytes returns about how much a key of a cluster takes on one replica, with all its members.
+func SizeBytes(ctx context.Context, c *client.Client, namespace string, name []byte) (int64, error) {
+	replies, err := run(ctx, c, namespace, client.RedisCall{Key: name, Commands: [][]string{{"memory", "usage", string(name)}}})
+	if len(replies) == 0 {
+		return 0, err
+	}
+	size, _ := replies[0].(int64)
+	return size, err
 }
 
 func (r *reader) fail(err error) {

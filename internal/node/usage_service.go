@@ -1,0 +1,118 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/transport/access"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// usageService tells who uses the node, and what was slow.
+type usageService struct {
+	adminv1.UnimplementedUsageServiceServer
+	node *Node
+}
+
+func (s usageService) GetNamespaceUse(ctx context.Context, _ *adminv1.GetNamespaceUseRequest) (*adminv1.GetNamespaceUseResponse, error) {
+	return &adminv1.GetNamespaceUseResponse{Namespaces: slices.DeleteFunc(s.node.namespaceUse(), func(u *adminv1.NamespaceUse) bool {
+		return !s.node.mayWatch(ctx, u.GetNamespaceId())
+	})}, nil
+}
+
+func (s usageService) GetSlowRequests(ctx context.Context, r *adminv1.GetSlowRequestsRequest) (*adminv1.GetSlowRequestsResponse, error) {
+	resp, only := &adminv1.GetSlowRequestsResponse{}, s.node.fence.Topology().Namespace(r.GetNamespace())
+	for _, e := range s.node.slowLog.Entries() {
+		if r.GetNamespace() != "" && (only == nil || only.ID != e.Namespace) || !s.node.mayWatch(ctx, e.Namespace) {
+			continue
+		}
+		resp.Requests = append(resp.Requests, &adminv1.SlowRequest{
+			AgeMs: uint64(time.Since(e.Ended).Milliseconds()), TookUs: uint64(e.Took.Microseconds()), NamespaceId: e.Namespace,
+			Command: e.Command, Script: e.Script, Key: s.node.shownKey(ctx, e.Namespace, e.Key), KeyBytes: uint32(e.FullKeyBytes), Keys: uint32(e.Keys),
+			User: e.User, Address: e.Address, Bytes: uint64(e.Bytes), Failure: e.Failure, SpentUs: e.Named(), Replica: e.Slowest,
+		})
+	}
+	return resp, nil
+}
+
+// mayWatch reports whether the caller may learn how a namespace is used.
+func (n *Node) mayWatch(ctx context.Context, namespace uint32) bool {
+	return access.Has(ctx, namespace, topology.Operate) || access.Has(ctx, namespace, topology.Read)
+}
+
+// shownKey returns a key, or nothing unless the caller may read its namespace. The right to operate implies no other.
+func (n *Node) shownKey(ctx context.Context, namespace uint32, key []byte) []byte {
+	if !access.Has(ctx, namespace, topology.Read) {
+		return nil
+	}
+	return key
+}
+
+// namespaceUse returns the use of the namespaces that have had requests of late, or have a size.
+func (n *Node) namespaceUse() []*adminv1.NamespaceUse {
+	all, listed := n.usage.Recent(), map[uint32]bool{}
+	for _, u := range all {
+		u.SizeBytes, listed[u.GetNamespaceId()] = n.quota.Size(u.GetNamespaceId()), true
+	}
+	for id, size := range n.quota.Sizes {
+		if !listed[id] {
+			all = append(all, &adminv1.NamespaceUse{NamespaceId: id, SizeBytes: size})
+		}
+	}
+	return all
+}
+
+// maxTroubled bounds the namespaces in a status.
+const maxTroubled = 32
+
+// troubled returns those of namespaceUse that the health of the cluster may have to mention, the worst first.
+func (n *Node) troubled() []*adminv1.NamespaceUse {
+	t := n.fence.Topology()
+	trouble := func(u *adminv1.NamespaceUse) uint64 {
+		if ns := t.NamespaceByID(u.GetNamespaceId()); ns != nil && ns.Limits.Near(u.GetSizeBytes()) {
+			return 1 << 62
+		}
+		return u.GetSlow() + u.GetAborted() + u.GetLimited()
+	}
+	all := slices.DeleteFunc(n.namespaceUse(), func(u *adminv1.NamespaceUse) bool { return trouble(u) == 0 })
+	slices.SortFunc(all, func(a, b *adminv1.NamespaceUse) int { return cmp.Compare(trouble(b), trouble(a)) })
+	return all[:min(len(all), maxTroubled)]
+}
+
+// hotKeysDefault is how many keys are returned if the request has no limit, and hotKeysMax is the greatest
+// limit.
+const (
+	hotKeysDefault = 20
+	hotKeysMax     = 256
+)
+
+func (s statusService) GetHotKeys(ctx context.Context, r *adminv1.GetHotKeysRequest) (*adminv1.GetHotKeysResponse, error) {
+	limit := min(cmp.Or(int(r.GetLimit()), hotKeysDefault), hotKeysMax)
+	keys, perSecond, window := s.node.coordinator.HotKeys(limit)
+	resp := &adminv1.GetHotKeysResponse{PerSecond: perSecond, WindowMs: uint64(window.Milliseconds())}
+	convert := func(k coordinator.HotKey) *adminv1.HotKey {
+		return &adminv1.HotKey{NamespaceId: k.Namespace, Key: s.node.shownKey(ctx, k.Namespace, k.Key), KeyBytes: uint32(k.Bytes), ReadsPerSecond: k.ReadsPerSecond, WritesPerSecond: k.WritesPerSecond}
+	}
+	resp.Keys, resp.Partitions = topology.Convert(keys, convert), topology.Convert(s.node.coordinator.HotPartitions(limit), convert)
+	largest := s.node.partitions.Largest()
+	for _, p := range largest[:min(limit, len(largest))] {
+		resp.Largest = append(resp.Largest, &adminv1.PartitionSize{NamespaceId: p.Namespace, Key: s.node.shownKey(ctx, p.Namespace, []byte(p.Key)), Bytes: p.Bytes, Records: p.Records})
+	}
+	return resp, nil
+}
+
+func (s statusService) GetNodeUse(context.Context, *adminv1.GetNodeUseRequest) (*adminv1.GetNodeUseResponse, error) {
+	resp := &adminv1.GetNodeUseResponse{}
+	for p, perSecond := range s.node.coordinator.VnodeLoads() {
+		resp.Loads = append(resp.Loads, &adminv1.VnodeLoad{NamespaceId: p.Namespace, Vnode: p.Vnode, PerSecond: perSecond})
+	}
+	err := s.node.visitUsage(func(p storage.Place, u storage.Use) {
+		resp.Vnodes = append(resp.Vnodes, &adminv1.VnodeUse{NamespaceId: p.Namespace, Vnode: p.Vnode, Bytes: u.Bytes, Records: u.Records, Keys: u.Keys})
+	})
+	return resp, err
+}
