@@ -89,7 +89,7 @@ configuration: see kvnode config and kvorch config.`, `  kvctl config show
   kvctl config set -f rules.yaml --dry-run
   kvctl config rollback 3`,
 			settings.ConfigShow, settings.ConfigSet, settings.ConfigDiff, settings.ConfigHistory, settings.ConfigRollback, settings.ConfigStatus),
-		healthCommand, consoleCommand, topCommand, eventsCommand,
+		healthCommand, consoleCommand, topCommand, slowCommand, eventsCommand,
 		connect.Parent("capacity", "Show how many nodes the cluster needs, and why",
 			`Shows how many data nodes the orchestrators want, and why. They keep the number between min_capacity
 and max_capacity of the setting auto_scaling_group, according to the load that the nodes report.

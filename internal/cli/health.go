@@ -33,7 +33,8 @@ free disk space, a correct clock and all their records.
 The output also names the nodes with a problem, and nodes that hold no data yet, with the command
 that gives them some. Namespaces with the same result share a line. If other machines can connect to
 a process without TLS, the output names that process. It also says if regular backups fail or are
-overdue, and if a certificate or token expires soon; the exit code does not depend on that.
+overdue, if a certificate or token expires soon, if requests are slow or aborted, and if a namespace
+is near its limits or full; the exit code does not depend on that.
 The command works even if no orchestrator is running.`,
 		Example: `  kvctl health
   kvctl health && kvctl put greeting hello

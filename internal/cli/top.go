@@ -24,16 +24,24 @@ import (
 // topTimeout bounds how long the nodes may take to answer, so that one that hangs does not delay the others.
 const topTimeout = time.Second
 
+// topNamespaces is how many namespaces are shown.
+const topNamespaces = 10
+
 func topCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	interval, once, keys := time.Duration(0), false, 10
 	cmd := &cobra.Command{
 		Use:   "top",
-		Short: "Show the load of the nodes and the hot keys, live",
+		Short: "Show the load of the nodes and namespaces, and the hot keys, live",
 		Long: `Shows the load of each node: CPU as a share of what the process may use (mean of 60 s), memory, the
 reads, writes and scans that it coordinates per second with their p50 and p99 (of the last 30 to 60
-s), and the requests in flight. The hot keys below had the most requests in the last 10 to 20 s, and
-at least as many as shown. Only a sample of the requests is counted, so keys with few requests are
-missing.
+s), and the requests in flight.
+
+The namespaces follow whose requests took most time in the last 10 s. There a request counts once
+for each of its keys, IN FLIGHT is how many were under way on average, and SLOW counts those of the
+last minute that kvctl slow explains.
+
+The hot keys had the most requests in the last 10 to 20 s, and at least as many as shown. Only a
+sample of the requests is counted, so keys with few requests are missing.
 
 On a terminal the figures are updated every --interval until you press q or Ctrl-C. Without a
 terminal, and with --once, -o json or -o yaml, they are printed once. Rates are measured between two
@@ -99,6 +107,7 @@ type topSample struct {
 type topAnswer struct {
 	status *adminv1.NodeStatus
 	hot    *adminv1.GetHotKeysResponse
+	use    *adminv1.GetNamespaceUseResponse
 }
 
 func takeSample(ctx context.Context, cluster *connect.Connection) (*topSample, error) {
@@ -112,8 +121,11 @@ func takeSample(ctx context.Context, cluster *connect.Connection) (*topSample, e
 			return a, err
 		}
 		a.hot, err = adminv1.NewStatusServiceClient(cc).GetHotKeys(ctx, &adminv1.GetHotKeysRequest{Limit: 256})
+		if err == nil {
+			a.use, err = adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{})
+		}
 		if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
-			err = nil // an older version reports no hot keys
+			err = nil // an older version reports no hot keys, or no namespaces
 		}
 		return a, err
 	}
@@ -128,23 +140,28 @@ func takeSample(ctx context.Context, cluster *connect.Connection) (*topSample, e
 
 // topView is what top shows, as a document and in tables.
 type topView struct {
-	doc            display.Object
-	perSecond      float64
-	nodes, hotKeys *display.Table
-	problems       []string
+	doc                        display.Object
+	perSecond                  float64
+	nodes, namespaces, hotKeys *display.Table
+	problems                   []string
 }
 
 func newTopView(now, before *topSample, keys int) *topView {
 	v := &topView{nodes: display.NewTable("NODE", "STATE", ">CPU", ">MEMORY", ">IN FLIGHT", ">GETS/S", ">P50", ">P99", ">PUTS/S", ">P50", ">P99", ">SCANS/S")}
 	reports := display.Convert(now.nodes, func(n connect.Answered[topAnswer]) *adminv1.GetHotKeysResponse { return n.Answer.hot })
-	var hotKeys []display.Object
+	var use []*adminv1.NamespaceUse
+	for _, n := range now.nodes {
+		use = append(use, n.Answer.use.GetNamespaces()...)
+	}
+	var namespaces, hotKeys []display.Object
+	v.namespaces, namespaces = view.BusiestNamespaces(now.topology, use, topNamespaces)
 	v.hotKeys, hotKeys = view.HotKeys(now.topology, reports, keys)
 	earlier := map[uint64]*adminv1.NodeStatus{}
 	for _, n := range before.nodes {
 		earlier[n.Incarnation] = n.Answer.status
 	}
 	nodes := display.Convert(now.nodes, func(n connect.Answered[topAnswer]) display.Object { return v.add(n, earlier[n.Incarnation]) })
-	v.doc = display.Object{"per_second", display.Number(v.perSecond), "nodes", nodes, "hot_keys", hotKeys}
+	v.doc = display.Object{"per_second", display.Number(v.perSecond), "nodes", nodes, "namespaces", namespaces, "hot_keys", hotKeys}
 	return v
 }
 
@@ -188,6 +205,7 @@ func (v *topView) write(w io.Writer) {
 	fmt.Fprintf(w, "%s, %s operations/s\n\n", display.Plural(len(v.nodes.Rows), "node"), display.RateText(v.perSecond))
 	v.nodes.Write(w)
 	display.Lines(w, v.problems)
+	v.namespaces.WriteBelow(w)
 	if len(v.hotKeys.Rows) == 0 {
 		fmt.Fprintf(w, "\nno hot keys\n")
 	}

@@ -142,7 +142,7 @@ func (d *listing) read(s *store, keys client.Range) error {
 				d.Next = keyText(r.Key)
 				return nil
 			default:
-				d.Rows, last, valueBytes = append(d.Rows, rowOf(r, keys.KeysOnly)), r.Key, valueBytes+len(r.Value)
+				d.Rows, last, valueBytes = append(d.Rows, s.rowOf(r, keys.KeysOnly)), r.Key, valueBytes+len(r.Value)
 			}
 		}
 		if len(token) == 0 {
@@ -154,10 +154,13 @@ func (d *listing) read(s *store, keys client.Range) error {
 	}
 }
 
-func rowOf(r client.Record, keyOnly bool) recordRow {
+func (s *store) rowOf(r client.Record, keyOnly bool) recordRow {
 	row := recordRow{Key: keyText(r.Key), Shown: shortKey(r.Key), Expires: expiryText(r.ExpiresAt)}
 	if !keyOnly {
 		row.Value, row.Size = excerptOf(r.Value, previewBytes), display.SizeText(len(r.Value))
+	}
+	if r.Type != "" { // its value is only a label
+		row.Size = s.collectionSize(r.Key)
 	}
 	return row
 }

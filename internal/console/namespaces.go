@@ -7,13 +7,16 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-var namespacesPage = &page{name: "namespaces", Title: "Namespaces", Link: "namespaces", live: []string{"table", "keys"}, update: drawNamespaces}
+var namespacesPage = &page{name: "namespaces", Title: "Namespaces", Link: "namespaces", live: []string{"table", "use", "keys"}, update: drawNamespaces}
 
 // maxRows bounds the namespaces of a table or a list.
 const maxRows = 100
@@ -31,6 +34,8 @@ type namespacesData struct {
 	Backups, Feeds bool
 	// Remarks say what is not known.
 	Remarks []string
+	// Use has the busiest namespaces, or is nil if that is not known.
+	Use *display.Table
 	// HotKeys is nil if NoKeys says why.
 	HotKeys *display.Table
 	NoKeys  string
@@ -39,8 +44,8 @@ type namespacesData struct {
 }
 
 type namespaceRow struct {
-	Name, Status, Size, Records, Backup, Watches string
-	N                                            int
+	Name, Status, Size, Keys, Backup, Watches string
+	N                                         int
 	// Settings are those that differ from the defaults.
 	Settings string
 }
@@ -59,7 +64,7 @@ func drawNamespaces(l *pageView) (any, error) {
 		if ns.Strength() == quorum.Eventual {
 			settings = append(settings, "a read may miss recent writes")
 		}
-		row := namespaceRow{Name: ns.Name, Status: unknown, N: ns.N, Settings: strings.Join(settings, ", "), Size: unknown, Records: unknown, Backup: unknown}
+		row := namespaceRow{Name: ns.Name, Status: unknown, N: ns.N, Settings: strings.Join(settings, ", "), Size: unknown, Keys: unknown, Backup: unknown}
 		if ns.Feed.On() {
 			row.Watches, d.Feeds = unknown, true
 		}
@@ -85,15 +90,15 @@ func drawNamespaces(l *pageView) (any, error) {
 		d.Remarks, d.NoKeys = []string{"Sizes and watches are not known: " + err.Error()}, err.Error()
 		return d, nil
 	}
-	if d.addUsage(t, seen, u); l.now.Sub(u.at) > 2*l.session.usage.every {
+	if d.addUsage(l, t, seen, u); l.now.Sub(u.at) > 2*l.session.usage.every {
 		d.Remarks = append(d.Remarks, fmt.Sprintf("Sizes, watches and hot keys are %s old, because the nodes are slow to count.", display.DurationText(l.now.Sub(u.at).Round(time.Second))))
 	}
 	return d, nil
 }
 
-func (d *namespacesData) addUsage(t *topology.Topology, seen []*topology.Namespace, u *usage) {
+func (d *namespacesData) addUsage(l *pageView, t *topology.Topology, seen []*topology.Namespace, u *usage) {
 	for i, ns := range seen {
-		d.Rows[i].Size, d.Rows[i].Records = display.SizeText(u.sizes[ns.ID].bytes), display.CountText(u.sizes[ns.ID].records)
+		d.Rows[i].Size, d.Rows[i].Keys = display.SizeText(u.sizes[ns.ID].bytes), display.CountText(u.sizes[ns.ID].keys)
 		if ns.Feed.On() {
 			d.Rows[i].Watches = display.CountText(u.watches[ns.Name])
 		}
@@ -102,13 +107,34 @@ func (d *namespacesData) addUsage(t *topology.Topology, seen []*topology.Namespa
 		d.Remarks = append(d.Remarks, fmt.Sprintf("The figures may be too small, because %d of %s did not answer: %s.",
 			len(u.silent), display.Plural(u.nodes, "node"), strings.Join(few(u.silent), ", ")))
 	}
+	d.Use, _ = view.BusiestNamespaces(t, u.requests, 10)
+	hot := display.Convert(u.hotKeys, func(r *adminv1.GetHotKeysResponse) *adminv1.GetHotKeysResponse {
+		r = proto.CloneOf(r) // all viewers share it
+		for _, k := range slices.Concat(r.GetKeys(), r.GetPartitions()) {
+			if !l.mayRead(t, k.GetNamespaceId()) {
+				k.Key = nil
+			}
+		}
+		for _, p := range r.GetLargest() {
+			if !l.mayRead(t, p.GetNamespaceId()) {
+				p.Key = nil
+			}
+		}
+		return r
+	})
 	if d.NoKeys == "" {
-		d.HotKeys, _ = view.HotKeys(t, u.hotKeys, 10)
+		d.HotKeys, _ = view.HotKeys(t, hot, 10)
 	}
 	if d.NoKeys == "" && t.HasPartitions() {
-		d.Largest, _ = view.LargestPartitions(t, u.hotKeys, 10)
-		d.Busiest, _ = view.BusiestPartitions(t, u.hotKeys, 10)
+		d.Largest, _ = view.LargestPartitions(t, hot, 10)
+		d.Busiest, _ = view.BusiestPartitions(t, hot, 10)
 	}
+}
+
+// mayRead reports whether the viewer may see the keys of a namespace. The nodes tell this process all of them.
+func (l *pageView) mayRead(t *topology.Topology, namespace uint32) bool {
+	ns := t.NamespaceByID(namespace)
+	return ns != nil && l.viewer.May(ns.Name, topology.Read) == nil
 }
 
 // backupAges returns a function that says how old the last regular backup of a namespace is.

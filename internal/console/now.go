@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
@@ -15,7 +17,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-var nowPage = &page{name: "now", Title: "Now", Link: "./", live: []string{"health", "advice", "nodes", "events"}, update: drawNow}
+var nowPage = &page{name: "now", Title: "Now", Link: "./", live: []string{"health", "advice", "slow", "nodes", "events"}, update: drawNow}
 
 const (
 	// fewNodes get a row each, and a colour each in the ring. Of more nodes, so many get a row unless all are asked for.
@@ -40,6 +42,9 @@ type nowData struct {
 	Oldest        string
 	Orchestrators []mark
 	Events        events
+	// Slow is set while requests are slow. Linked is set if a link with another cluster is interrupted or far behind.
+	Slow   *view.SlowReport
+	Linked bool
 }
 
 // mark is a process with its state, which is a status of health or "unknown".
@@ -79,6 +84,10 @@ func drawNow(l *pageView) (any, error) {
 			d.Course = append(d.Course, c.GetText())
 		}
 	}
+	d.Linked = slices.ContainsFunc(health.Links, func(l view.LinkDoc) bool { return l.Interrupted() || l.FarBehind() })
+	if health.Slow() {
+		d.addSlow(l, s.Topology)
+	}
 	d.addNodes(l, s)
 	d.Orchestrators = display.Convert(s.Orchestrators, func(o *adminv1.ObservedOrchestrator) mark {
 		if !o.GetReachable() {
@@ -88,6 +97,22 @@ func drawNow(l *pageView) (any, error) {
 	})
 	d.Events = l.events(fewEvents, func(c *topologyv1.Change) bool { return c.GetSubject() != "move" })
 	return d, nil
+}
+
+func (d *nowData) addSlow(l *pageView, t *topology.Topology) {
+	requests, _ := l.session.slow.get(l.ctx) // the advice names kvctl slow
+	if len(requests) == 0 {
+		return
+	}
+	d.Slow = new(view.ReportSlow(t, display.Convert(requests, func(r view.SlowRequest) view.SlowRequest {
+		r.SlowRequest = proto.CloneOf(r.SlowRequest) // all viewers share it
+		if l.cfg.NoKeys != "" {
+			r.Key, r.User, r.Address = nil, "", ""
+		} else if !l.mayRead(t, r.GetNamespaceId()) {
+			r.Key = nil
+		}
+		return r
+	}), fewEvents))
 }
 
 // few shortens a list of sentences.

@@ -49,6 +49,7 @@ type session struct {
 	capacity    source[*adminv1.GetCapacityResponse]
 	load        source[loadHistory]
 	usage       source[*usage]
+	slow        source[[]view.SlowRequest]
 	// electing is since when the orchestrators have been found without a leader, or zero. Only rounds of state use it.
 	electing time.Time
 }
@@ -99,6 +100,7 @@ func (o *observer) newSession() *session {
 	}
 	s.load.every, s.load.ask = sampleEvery, func(ctx context.Context) (loadHistory, error) { return askLoad(ctx, control) }
 	s.usage.every, s.usage.slowFactor, s.usage.ask = 10*tick, 10, s.askUsage
+	s.slow.every, s.slow.slowFactor, s.slow.ask = 5*tick, 10, s.askSlow
 	return s
 }
 

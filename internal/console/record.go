@@ -73,10 +73,21 @@ type foundRecord struct {
 }
 
 type foundCollection struct {
-	Label, Expires string
-	// Members has lines for the first members. More is set if there are others.
-	Members string
-	More    bool
+	Label, Size, Expires string
+	// Members has lines for the first members. More is set if there are others, and Highest then has the last ones of a sorted set.
+	Members, Highest string
+	More             bool
+}
+
+// highestMembers is how many members foundCollection.Highest has at most.
+const highestMembers = 20
+
+func (s *store) collectionSize(key []byte) string {
+	size, err := dump.SizeBytes(s.ctx, s.db, s.Name, key)
+	if err != nil {
+		return unknown
+	}
+	return display.SizeText(size)
 }
 
 func (s *store) collection(name []byte) (*foundCollection, error) {
@@ -84,7 +95,7 @@ func (s *store) collection(name []byte) (*foundCollection, error) {
 	if v == nil {
 		return nil, err
 	}
-	f := &foundCollection{Label: strings.Trim(string(partition.Shown(v.Value)), "()"), Expires: expiryText(v.ExpiresAt)}
+	f := &foundCollection{Label: strings.Trim(string(partition.Shown(v.Value)), "()"), Size: s.collectionSize(name), Expires: expiryText(v.ExpiresAt)}
 	key, err := dump.Open(s.ctx, s.db, s.Name, name)
 	if err != nil {
 		return nil, err
@@ -97,6 +108,11 @@ func (s *store) collection(name []byte) (*foundCollection, error) {
 			f.Members = strings.ToValidUTF8(f.Members[:excerptBytes], "")
 			break
 		}
+	}
+	if f.More && key.Type == "zset" {
+		highest, _ := key.Highest(highestMembers) // they may be too large to be shown
+		f.Highest = dump.Lines(highest)
+		f.Highest = strings.ToValidUTF8(f.Highest[:min(len(f.Highest), excerptBytes)], "")
 	}
 	return f, nil
 }

@@ -28,13 +28,15 @@ type usage struct {
 	sizes   map[uint32]size
 	watches map[string]int
 	hotKeys []*adminv1.GetHotKeysResponse
+	// requests are what each node reports of each namespace.
+	requests []*adminv1.NamespaceUse
 	// silent are the nodes that did not answer, of so many.
 	silent []string
 	nodes  int
 }
 
 // size is that of one replica.
-type size struct{ records, bytes uint64 }
+type size struct{ keys, bytes uint64 }
 
 func (s *session) askUsage(ctx context.Context) (*usage, error) {
 	now, err := s.state.get(ctx)
@@ -56,30 +58,34 @@ func (s *session) askUsage(ctx context.Context) (*usage, error) {
 			return
 		}
 		for _, v := range of.use.GetVnodes() {
-			place := [2]uint32{v.GetNamespaceId(), v.GetVnode()}
-			largest[place] = size{max(largest[place].records, v.GetRecords()), max(largest[place].bytes, v.GetBytes())}
+			place, keys := [2]uint32{v.GetNamespaceId(), v.GetVnode()}, v.GetKeys()
+			if of.requests == nil { // an older version counts only records
+				keys = v.GetRecords()
+			}
+			largest[place] = size{max(largest[place].keys, keys), max(largest[place].bytes, v.GetBytes())}
 		}
 		for _, w := range of.watches.GetWatches() {
 			u.watches[cmp.Or(w.GetRequest().GetNamespace(), topology.DefaultNamespace)]++
 		}
-		u.hotKeys = append(u.hotKeys, of.hotKeys)
+		u.hotKeys, u.requests = append(u.hotKeys, of.hotKeys), append(u.requests, of.requests.GetNamespaces()...)
 	})
 	for place, s := range largest {
 		sum := u.sizes[place[0]]
-		u.sizes[place[0]] = size{sum.records + s.records, sum.bytes + s.bytes}
+		u.sizes[place[0]] = size{sum.keys + s.keys, sum.bytes + s.bytes}
 	}
 	slices.SortFunc(u.silent, display.CompareNames)
 	return u, nil
 }
 
 type nodeUsage struct {
-	use     *adminv1.GetNodeUseResponse
-	hotKeys *adminv1.GetHotKeysResponse
-	watches *kvv1.ListWatchesResponse
+	use      *adminv1.GetNodeUseResponse
+	hotKeys  *adminv1.GetHotKeysResponse
+	watches  *kvv1.ListWatchesResponse
+	requests *adminv1.GetNamespaceUseResponse
 }
 
 func (u *nodeUsage) ask(ctx context.Context, cc *grpc.ClientConn) (err error) {
-	// A node of an older version serves no watches, or counts no hot keys.
+	// A node of an older version serves no watches, or counts no hot keys or namespaces.
 	failed := func(err error) bool { return err != nil && status.Code(err) != codes.Unimplemented }
 	node := adminv1.NewStatusServiceClient(cc)
 	if u.use, err = node.GetNodeUse(ctx, &adminv1.GetNodeUseRequest{}); err != nil {
@@ -88,8 +94,34 @@ func (u *nodeUsage) ask(ctx context.Context, cc *grpc.ClientConn) (err error) {
 	if u.hotKeys, err = node.GetHotKeys(ctx, &adminv1.GetHotKeysRequest{}); failed(err) {
 		return err
 	}
+	if u.requests, err = adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{}); failed(err) {
+		return err
+	}
 	if u.watches, err = kvv1.NewFeedServiceClient(cc).ListWatches(ctx, &kvv1.ListWatchesRequest{}); failed(err) {
 		return err
 	}
 	return nil
+}
+
+// slowFor is how far the page Now looks back for slow requests.
+const slowFor = time.Minute
+
+// askSlow asks the nodes that have reported trouble for their slow requests. One that does not answer is left out.
+func (s *session) askSlow(ctx context.Context) (requests []view.SlowRequest, _ error) {
+	now, err := s.state.get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	nodes := now.Pick(func(n *view.Node) bool { return n.Down() == "" && len(n.Status.GetTroubled()) > 0 })
+	var mu sync.Mutex
+	inParallel(ctx, now.Topology, len(nodes), usageTimeout, func(ctx context.Context, i int) {
+		_ = s.connections.with(nodes[i].Address, func(cc *grpc.ClientConn) error {
+			log, err := adminv1.NewUsageServiceClient(cc).GetSlowRequests(ctx, &adminv1.GetSlowRequestsRequest{})
+			mu.Lock()
+			defer mu.Unlock()
+			requests = append(requests, view.SlowRequestsOf(nodes[i].Name, log, slowFor)...)
+			return err
+		})
+	})
+	return requests, nil
 }

@@ -175,7 +175,7 @@ func RestoreCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra
 }
 
 func (r *restore) restoreToFile(ctx context.Context) error {
-	settings, _, err := restoredSettings(r.point.Namespace)
+	settings, _, _, err := restoredSettings(r.point.Namespace)
 	if err != nil {
 		return err
 	}
@@ -234,15 +234,18 @@ func writeRecords(out io.Writer, records iter.Seq2[backup.Record, error], usuall
 	return n, errors.Join(err, w.Flush())
 }
 
-// restoredSettings returns the settings of a namespace in a backup. Those of its feed are apart, and nil if it had none: the feed
-// is turned on once the records are there, or each of them would be in its log.
-func restoredSettings(ns *backup.Namespace) (settings, feed *adminv1.NamespaceSettings, _ error) {
+// restoredSettings returns the settings of a namespace in a backup. Those of its feed and its limits are apart, and nil if it had
+// none. They are set once the records are there: each of these would be in the feed's log, and a limit could refuse or evict some.
+func restoredSettings(ns *backup.Namespace) (settings, feed, limits *adminv1.NamespaceSettings, _ error) {
 	var was topologyv1.Namespace
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(ns.Settings, &was); err != nil {
-		return nil, nil, fmt.Errorf("the settings of namespace %s cannot be read: %w", ns.Name, err)
+		return nil, nil, nil, fmt.Errorf("the settings of namespace %s cannot be read: %w", ns.Name, err)
 	}
 	if f := was.GetFeed(); f != nil {
 		feed, was.Feed = &adminv1.NamespaceSettings{FeedMs: &f.KeepMs, FeedValues: new(!f.KeysOnly)}, nil
+	}
+	if l := was.GetLimits(); l != nil {
+		limits = &adminv1.NamespaceSettings{MaxBytes: &l.MaxBytes, Evict: &l.Evict, MaxRatePerNode: &l.MaxRatePerNode}
 	}
 	settings = view.SettingsLike(&was)
 	if was.GetConditional() && !was.GetOneRoundTrip() { // a restore must not keep the cluster from going back to an older version
@@ -251,7 +254,7 @@ func restoredSettings(ns *backup.Namespace) (settings, feed *adminv1.NamespaceSe
 	if was.GetProposerRegion() != "" {
 		settings.ProposerRegion = &was.ProposerRegion
 	}
-	return settings, feed, nil
+	return settings, feed, limits, nil
 }
 
 // partialName returns the name that a namespace has until it is complete. Only the same restore continues with it: another
@@ -319,7 +322,7 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 	if present := t.Namespace(name); present != nil && !playground.Unused(ctx, r.cluster, t, present) {
 		return fmt.Errorf("namespace %s exists: restore it under another name with --as, and use kvctl namespace swap", name)
 	}
-	settings, feed, err := restoredSettings(ns)
+	settings, feed, limits, err := restoredSettings(ns)
 	if err == nil {
 		err = r.checkFit(ctx)
 	}
@@ -395,6 +398,12 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 		if err != nil && !terminal.LacksNamespace(err, partial) { // the records matter more
 			r.term.Warn("the namespace had a feed, which cannot be turned on: %s\nTo try again, run kvctl namespace set %s --feed %s",
 				kverror.AsError(err).Message, name, time.Duration(feed.GetFeedMs())*time.Millisecond)
+		}
+	}
+	if limits != nil {
+		_, err := r.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: partial, Settings: limits})
+		if err != nil && !terminal.LacksNamespace(err, partial) {
+			r.term.Warn("the namespace had limits, which cannot be set: %s\nTo try again, see kvctl namespace set --help", kverror.AsError(err).Message)
 		}
 	}
 	var resp *adminv1.RenameNamespaceResponse

@@ -55,6 +55,11 @@ needs one round trip to the replicas instead of two. Older versions of Kvasir ca
 join the cluster. With --proposer-region, the nodes of that region run all rounds while one of them
 is alive: choose the one where most writes come from.
 
+With --max-bytes, writes that add data are refused at that size, until keys are deleted or expire.
+With --when-full evict the namespace is a cache instead: the records that were written longest ago
+are deleted to make room, whatever they are. With --max-rate-per-node, further requests are delayed,
+and then refused. Older versions of Kvasir can no longer join a cluster that has had a limit.
+
 --if-changed-epoch protects against changes by others: the change is refused, with exit code 5,
 unless the namespace was last changed in that epoch (see kvctl namespace show).`,
 		Example: `  kvctl namespace set orders --w all --r one
@@ -63,6 +68,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
   kvctl namespace set orders --n 5 --wait
   kvctl namespace set orders --feed 24h
   kvctl namespace set orders --read-only
+  kvctl namespace set cache --max-bytes 10GiB --when-full evict
   kvctl namespace set orders --reporting degrade --reporting-timeout 200ms`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r := &adminv1.UpdateNamespaceRequest{
@@ -71,7 +77,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			if proto.Size(r.GetSettings()) == 0 {
 				return terminal.Usagef("no setting is given: want at least one of --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
 					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values, --read-only, " +
-					"--one-round-trip, --proposer-region")
+					"--one-round-trip, --proposer-region, --max-bytes, --when-full, --max-rate-per-node")
 			}
 			resp, err := cluster.Leader().UpdateNamespace(cmd.Context(), r)
 			if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -40,6 +41,9 @@ type namespaceFlags struct {
 
 	oneRoundTrip   bool
 	proposerRegion string
+
+	maxBytes, maxRate uint64
+	evict             bool
 }
 
 func (f *namespaceFlags) add(cmd *cobra.Command) {
@@ -65,6 +69,21 @@ func (f *namespaceFlags) add(cmd *cobra.Command) {
 	l.BoolVar(&f.feedValues, "feed-values", true, "keep the values of changes; with --feed-values=false only their keys")
 	l.Var(terminal.OnOffFlag(&f.oneRoundTrip), "one-round-trip", "if conditional: on saves busy keys and partitions a round trip for each write")
 	l.Var(terminal.Parsed(&f.proposerRegion, "region|any", parseRegion), "proposer-region", "if conditional: the region whose nodes run the rounds")
+	l.Var(terminal.Parsed(&f.maxBytes, "size", parseMaxBytes), "max-bytes", "limit for its keys and values, without replicas: 500MiB, 10GiB; 0 for none")
+	l.Var(terminal.Parsed(&f.evict, "refuse|evict", parseWhenFull), "when-full", "at --max-bytes: refuse writes, or evict the records that were written longest ago")
+	l.Uint64Var(&f.maxRate, "max-rate-per-node", 0, "keys a second that each node serves, where 4 KiB count as a key; 0 for no limit")
+}
+
+func parseMaxBytes(s string) (uint64, error) {
+	n, err := parse.Size(s)
+	return uint64(n), err
+}
+
+func parseWhenFull(s string) (evict bool, _ error) {
+	if s != "refuse" && s != "evict" {
+		return false, errors.New("want refuse or evict")
+	}
+	return s == "evict", nil
 }
 
 // parseRegion reads the name of a region. The cluster checks it.
@@ -107,6 +126,9 @@ func (f *namespaceFlags) settings(cmd *cobra.Command) *adminv1.NamespaceSettings
 		"read-only":         func() { s.ReadOnly = &f.readOnly },
 		"one-round-trip":    func() { s.OneRoundTrip = &f.oneRoundTrip },
 		"proposer-region":   func() { s.ProposerRegion = &f.proposerRegion },
+		"max-bytes":         func() { s.MaxBytes = &f.maxBytes },
+		"when-full":         func() { s.Evict = &f.evict },
+		"max-rate-per-node": func() { s.MaxRatePerNode = &f.maxRate },
 	} {
 		if cmd.Flags().Changed(name) {
 			set()

@@ -87,6 +87,12 @@ func namespaceFields(ns *topology.Namespace) []string {
 	if ns.ProposerRegion != "" {
 		out = append(out, "proposer region", ns.ProposerRegion)
 	}
+	if ns.Limits.MaxBytes > 0 {
+		out = append(out, "size limit", ns.Limits.SizeText())
+	}
+	if ns.Limits.MaxRatePerNode > 0 {
+		out = append(out, "rate limit", ns.Limits.RateText())
+	}
 	return out
 }
 

@@ -42,6 +42,8 @@ type HealthDoc struct {
 	ExpiringProcesses []expiringProcessDoc `json:"expiring_processes,omitempty"`
 	// LargePartitions are those that near their limit, or have reached it. They do not change the status.
 	LargePartitions []largePartitionDoc `json:"large_partitions,omitempty"`
+	// Troubles are those of namespaces with slow or aborted requests, or near their limits. Only one that is full changes the status.
+	Troubles []troubleDoc `json:"troubled_namespaces,omitempty"`
 	// RegionsCutOff are those in which all nodes are down. MisplacedSlots are not in their regions yet.
 	RegionsCutOff  []string `json:"regions_cut_off,omitempty"`
 	MisplacedSlots int      `json:"misplaced_slots,omitempty"`
@@ -63,7 +65,7 @@ func (v *Cluster) Assess() HealthDoc {
 		Status: HealthOK, ControlPlaneAvailable: v.Controlled, ControlProblems: v.ControlProblems(),
 		NodesDown: []display.Object{}, ClocksOff: []display.Object{}, Limitations: []display.Object{}, Disconnected: []display.Object{},
 		Spares: v.spares(), PlainText: v.plainText(), ExpiringLogins: v.expiring(), ExpiringProcesses: v.expiringProcesses(), BackupProblems: []string{},
-		LargePartitions: v.largePartitions(), Links: v.links(), joins: v.Topology.Settings.JoinsAuto(),
+		LargePartitions: v.largePartitions(), Troubles: v.troubles(), Links: v.links(), joins: v.Topology.Settings.JoinsAuto(),
 	}
 	d.RegionsCutOff, d.MisplacedSlots = v.regionsCutOff(), v.Topology.Misplaced(v.Topology.Settings.Layout())
 	for _, region := range d.RegionsCutOff {
@@ -90,7 +92,7 @@ func (v *Cluster) Assess() HealthDoc {
 	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 || slices.ContainsFunc(d.Links, LinkDoc.Interrupted) {
 		d.Status = HealthDegraded
 	}
-	if slices.ContainsFunc(d.Links, LinkDoc.FarBehind) {
+	if slices.ContainsFunc(d.Links, LinkDoc.FarBehind) || slices.ContainsFunc(d.Troubles, troubleDoc.full) {
 		d.Status = HealthDegraded
 	}
 	if !v.Topology.Formed() || len(d.Failures()) > 0 {
@@ -114,6 +116,10 @@ func (v *Cluster) summary(d *HealthDoc) string {
 	service := "every key can be read and written"
 	if d.Status == HealthUnavailable {
 		service = "some keys cannot be read or written"
+	} else if i := slices.IndexFunc(d.Troubles, troubleDoc.full); i >= 0 {
+		service = "namespace " + d.Troubles[i].Namespace + " is full, but every key can be read and deleted"
+	} else if d.Slow() {
+		service += ", but some requests are slow"
 	}
 	switch down := v.NamesOf(func(n *Node) bool { return n.Down() != "" }); {
 	case !v.Topology.Formed():
@@ -185,6 +191,9 @@ func (v *Cluster) plainText() []string {
 	return names
 }
 
+// Slow reports whether requests are slow or were aborted.
+func (d *HealthDoc) Slow() bool { return slices.ContainsFunc(d.Troubles, troubleDoc.slow) }
+
 // Failures says what cannot be served.
 func (d *HealthDoc) Failures() []string {
 	return Alike(d.Namespaces, (*NamespaceHealthDoc).failures)
@@ -224,6 +233,10 @@ func (d *HealthDoc) Advice() []string {
 			"kvctl ring plan shows the moves that correct this",
 			ns.SharingZones, display.Plural(ns.Vnodes, "vnode"))}
 	})
+	out = append(out, slices.Concat(display.Convert(d.Troubles[:min(len(d.Troubles), maxNamed)], troubleDoc.advice)...)...)
+	if more := len(d.Troubles) - maxNamed; more > 0 {
+		out = append(out, display.Plural(more, "more namespace")+" like these: see kvctl health -o json")
+	}
 	if d.MisplacedSlots > 0 {
 		out = append(out, topology.MisplacedText(d.MisplacedSlots))
 	}

@@ -28,6 +28,20 @@ func namespaceName(t *topology.Topology, id uint32) string {
 	return fmt.Sprintf("#%d", id) // dropped
 }
 
+// hiddenKey stands for a key that a node has left out.
+const hiddenKey = "(no right to read)"
+
+// partialKeyText shows a key of some length, of which a node has reported the beginning, or nothing.
+func partialKeyText(key []byte, bytes uint32) string {
+	switch {
+	case len(key) == 0:
+		return hiddenKey
+	case int(bytes) > len(key):
+		return fmt.Sprintf("%s… (%s)", display.Quoted(key[:display.WholeCharacters(key, hotKeyWidth)]), display.SizeText(int(bytes)))
+	}
+	return keyText(key)
+}
+
 func hottest(t *topology.Topology, title string, reports []*adminv1.GetHotKeysResponse, limit int) (*display.Table, []display.Object) {
 	tab := display.NewTable(title, "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
 	type hotKey struct {
@@ -51,7 +65,7 @@ func hottest(t *topology.Topology, title string, reports []*adminv1.GetHotKeysRe
 		key, r, name := []byte(k.key), sum[k], namespaceName(t, k.namespace)
 		text, share := keyText(key), (r.reads+r.writes)/max(total, 1)
 		if int(k.bytes) > len(key) {
-			text = fmt.Sprintf("%s… (%s)", display.Quoted(key[:display.WholeCharacters(key, hotKeyWidth)]), display.SizeText(int(k.bytes)))
+			text = partialKeyText(key, k.bytes)
 		}
 		tab.Add(text, name, display.RateText(r.reads), display.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
 		return append(append(display.Object{"namespace", name}, jsondoc.Bytes("key", key)...), "key_bytes", k.bytes,

@@ -13,7 +13,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// SettingsLike returns the settings that make a new namespace like another one. It is writable, so that it can be filled.
+// SettingsLike returns the settings that make a new namespace like another one. It is writable and has no limits, so that it can be filled.
 func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
 	s := &adminv1.NamespaceSettings{
 		N: &ns.N, ReadRepair: &ns.ReadRepair, RepairChance: &ns.RepairChance, Hints: &ns.Hints, TtlMs: &ns.TtlMs, Audit: &ns.Audit,
@@ -51,6 +51,7 @@ func NamespaceDoc(ns *topology.Namespace) display.Object {
 		"audit", ns.Audit.String(), "conditional", ns.Conditional, "partition", ns.Partition.String(),
 		"feed_ms", ns.Feed.Keep.Milliseconds(), "feed_values", ns.Feed.On() && !ns.Feed.KeysOnly, "read_only,omitempty", ns.ReadOnly,
 		"one_round_trip,omitempty", ns.OneRoundTrip, "proposer_region,omitempty", ns.ProposerRegion,
+		"max_bytes,omitempty", ns.Limits.MaxBytes, "evicts,omitempty", ns.Limits.Evict, "max_rate_per_node,omitempty", ns.Limits.MaxRatePerNode,
 	}
 }
 

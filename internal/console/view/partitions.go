@@ -50,7 +50,11 @@ func LargestPartitions(t *topology.Topology, reports []*adminv1.GetHotKeysRespon
 	all := largestOf(slices.Concat(display.Convert(reports, (*adminv1.GetHotKeysResponse).GetLargest)...))
 	return tab, display.Convert(all[:min(limit, len(all))], func(p *adminv1.PartitionSize) display.Object {
 		name, share := namespaceName(t, p.GetNamespaceId()), float64(p.GetBytes())/float64(t.Settings.MaxPartitionBytes)
-		tab.Add(keyText(p.GetKey()), name, display.CountText(p.GetRecords()), display.SizeText(p.GetBytes()), fmt.Sprintf("%.1f%%", share*100))
+		text := keyText(p.GetKey())
+		if ns := t.NamespaceByID(p.GetNamespaceId()); len(p.GetKey()) == 0 && ns != nil && ns.Partition.String() != "none" {
+			text = hiddenKey
+		}
+		tab.Add(text, name, display.CountText(p.GetRecords()), display.SizeText(p.GetBytes()), fmt.Sprintf("%.1f%%", share*100))
 		return append(append(display.Object{"namespace", name}, jsondoc.Bytes("key", p.GetKey())...), "records", p.GetRecords(), "size_bytes", p.GetBytes())
 	})
 }
