@@ -221,6 +221,9 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"redo-ends-early", "a redo log is not rolled forward to its end", "workspace", "TestLargeProgramModel"},
 	{"redo-not-noted", "a large program runs again when it is repeated", "workspace", "TestLargeProgramModel"},
 	{"stale-name-counts", "a member of a sorted set keeps its score after its range was cut off", "collection", "TestCutRanges"},
+	// These break rules of internal/node/quota/DESIGN.md.
+	{"size-limit-ignored", "a namespace that is full takes more records", "sim", "TestLimitsUnderFaults"},
+	{"overwrite-counted-twice", "the size of a namespace keeps the values that were replaced", "sim", "TestLimitsUnderFaults"},
 	// These break rules of internal/node/clusterlink/DESIGN.md.
 	{"link-renews-versions", "records get new versions where they arrive", "regions", "TestConflicts"},
 	{"link-without-sites", "versions do not say in which cluster they were made", "regions", "TestConflicts"},

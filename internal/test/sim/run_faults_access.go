@@ -125,7 +125,7 @@ func (f *faults) revoke(rng *rand.Rand) {
 // the others.
 func (f *faults) tryAll(lost *revocation) {
 	for _, name := range numbered("node", f.r.report.Nodes) {
-		cc := f.r.w.connAs(lost.user, name)
+		cc := f.r.w.ConnAs(lost.user, name)
 		_, err := within(throughTimeout, kvv1.NewKVServiceClient(cc).Get, &kvv1.GetRequest{Key: []byte(hot(f.r.spaces()[0], 0).Key), Replica: name})
 		cc.Close()
 		if err == nil && lost.holds(name) {

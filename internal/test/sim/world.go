@@ -574,16 +574,17 @@ func (w *World) Control(name string) adminv1.ControlServiceClient {
 // ControlAs returns the control service of a process for a user.
 func (w *World) ControlAs(user, name string) adminv1.ControlServiceClient {
 	w.t.Helper()
-	return adminv1.NewControlServiceClient(w.connAs(user, name))
+	return adminv1.NewControlServiceClient(w.ConnAs(user, name))
 }
 
 // Conn returns a connection to a process's gRPC server. It is closed with the world.
 func (w *World) Conn(name string) *grpc.ClientConn {
 	w.t.Helper()
-	return w.connAs(Operator, name)
+	return w.ConnAs(Operator, name)
 }
 
-func (w *World) connAs(user, name string) *grpc.ClientConn {
+// ConnAs is Conn for a user.
+func (w *World) ConnAs(user, name string) *grpc.ClientConn {
 	w.t.Helper()
 	port := ":7400"
 	if w.process(name).node == "" {
