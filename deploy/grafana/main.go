@@ -21,6 +21,7 @@ const (
 	// failures are the codes that are no answer to what was asked, as in the alerts.
 	failures = "Unavailable|DeadlineExceeded|ResourceExhausted|Internal|DataLoss|Unknown|Aborted"
 	idle     = "No requests in this time"
+	hidden   = "No requests in this time, or Prometheus may not see single namespaces"
 )
 
 var rows = []struct {
@@ -54,6 +55,21 @@ var rows = []struct {
 			quantile("0.99", "name"), "{{name}}",
 		}, empty: idle},
 	}},
+	{"Who uses it?", []panel{
+		{title: "Keys by namespace", unit: "reqps", help: "Keys that the ten busiest namespaces read and write.", queries: []string{
+			busiest("requests_total", "namespace"), "{{namespace}}",
+		}, empty: hidden},
+		{title: "Bytes by namespace", unit: "Bps", help: "The size of requests and replies.", queries: []string{
+			busiest("bytes_total", "namespace, direction"), "{{namespace}} {{direction}}",
+		}, empty: hidden},
+		{title: "Time by namespace", unit: "short", help: "Seconds of requests for each second, which is how many are under way.", queries: []string{
+			busiest("request_seconds_total", "namespace"), "{{namespace}}",
+		}, empty: hidden},
+		{title: "Slow and refused by namespace", unit: "reqps", help: "kvctl slow says why requests are slow. Refusals are for overload, or for a limit of the namespace.", queries: []string{
+			busiest("slow_requests_total", "namespace"), "{{namespace}} slow", busiest("aborted_requests_total", "namespace"), "{{namespace}} aborted",
+			busiest("refused_total", "namespace"), "{{namespace}} refused",
+		}, empty: hidden},
+	}},
 	{"Will it last?", []panel{
 		{title: "CPU", unit: "percentunit", help: "The share of what each node may use. Add nodes before it stays above 80%.", queries: []string{
 			"kvasir_node_cpu_utilization_ratio{NODES}", "{{name}}",
@@ -76,6 +92,10 @@ var rows = []struct {
 
 func quantile(q, by string) string {
 	return "histogram_quantile(" + q + ", sum by (" + by + ", le) (rate(" + requests + `_bucket{NODES, code="OK"}[$__rate_interval])))`
+}
+
+func busiest(counter, by string) string {
+	return "topk(10, sum by (" + by + ") (rate(kvasir_namespace_" + counter + "{NODES}[$__rate_interval])))"
 }
 
 type object = map[string]any

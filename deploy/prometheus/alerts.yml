@@ -90,7 +90,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The 99th percentile of {{ $labels.operation }} is {{ $value | humanizeDuration }}."
-          description: "`kvctl node status` shows latencies, CPU and queues of each node. If one node is slow, check its disk. If all are, check whether data are moving (`kvctl operation ls`) or writes stall, and add nodes."
+          description: "`kvctl slow` says why requests are slow, and whose they are. If all nodes are busy, check whether data are moving (`kvctl operation ls`), and add nodes."
+      - alert: KvasirNamespaceNearLimit
+        expr: |
+          max by (cluster, namespace) (kvasir_namespace_size_bytes) / max by (cluster, namespace) (kvasir_namespace_limit_bytes{when_full="refuse"}) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Namespace {{ $labels.namespace }} has {{ $value | humanizePercentage }} of its size limit."
+          description: "At the limit it refuses writes that add data. Delete keys, or raise the limit with `kvctl namespace set {{ $labels.namespace }} --max-bytes SIZE`."
 
   - name: kvasir-loss
     rules:

@@ -169,6 +169,21 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="KvasirLatencyHigh", cluster="bad", operation="get"}', value: 1}]
 
+  - name: namespaces near their size limits
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'kvasir_namespace_size_bytes{cluster="c", namespace="bad"}', values: '85x60'}
+      - {series: 'kvasir_namespace_limit_bytes{cluster="c", namespace="bad", when_full="refuse"}', values: '100x60'}
+      - {series: 'kvasir_namespace_size_bytes{cluster="c", namespace="good"}', values: '75x60'}
+      - {series: 'kvasir_namespace_limit_bytes{cluster="c", namespace="good", when_full="refuse"}', values: '100x60'}
+      - {series: 'kvasir_namespace_size_bytes{cluster="c", namespace="cache"}', values: '101x60'}
+      - {series: 'kvasir_namespace_limit_bytes{cluster="c", namespace="cache", when_full="evict"}', values: '100x60'}
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="KvasirNamespaceNearLimit", cluster="c", namespace="bad"}', value: 1}]
+
   - name: nodes and orchestrators that do not answer
     interval: 1m
     input_series:
