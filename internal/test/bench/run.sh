@@ -7,7 +7,7 @@ export KVASIR_BIN="$BIN"
 
 list() {
 	cat <<'END'
-make bench NAME=...   measures, and writes the tables to docs/reference/measured/. DIR=on-a-disk is for the first eleven.
+make bench NAME=...   measures, and writes the tables to docs/reference/measured/. DIR=on-a-disk is for the first twelve.
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
@@ -18,6 +18,8 @@ make bench NAME=...   measures, and writes the tables to docs/reference/measured
                MEMBERS=1000000 JOBS=10000000 ROUNDS=3
   rounds       linearizable requests beside Redis and etcd, on loopback and with 1 ms between replicas
                PARTS=redis,wait,etcd,before BEFORE=other-bin ROUNDS=3
+  neighbours   a quiet queue beside a busy namespace, and gets and puts of one namespace beside another version
+               PARTS=threads,values,scripts,import,scans,exports,before BEFORE=other-bin ROUNDS=3 DURATION=8s
   backlog      each command on 1,000,000 members and on 200 MB, with its reply compared to that of Redis; needs root
                MEMBERS=1000000 MEMORY=2048 PARTS=small,large
   regions      quorums over three regions, and a link between two clusters
@@ -74,6 +76,7 @@ large)
 partitions) peers "PARTS ROWS ROUNDS DURATION BEFORE" partitions -picture $pictures/partitions.png ;;
 collections) servers='' peers "MEMBERS JOBS ROUNDS" collections -picture $pictures/collections.png ;;
 rounds) internal/test/install.sh redis-server redis-tools && peers "PARTS BEFORE ROUNDS" rounds -picture $pictures/rounds.png ;;
+neighbours) internal/test/install.sh redis-tools && servers='' peers "PARTS BEFORE ROUNDS DURATION" neighbours -picture $pictures/neighbours.png ;;
 backlog) internal/test/install.sh redis-server && servers='' peers "MEMBERS MEMORY PARTS" backlog ;;
 regions) servers='' peers "PARTS ROUNDS DURATION BEFORE" regions -picture $pictures/regions.png ;;
 nodes) servers='' peers "NODES PARTS CLIENTS BEFORE DURATION" nodes -picture $pictures/nodes.png ;;
