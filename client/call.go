@@ -324,10 +324,15 @@ func (c *Client) send(ctx context.Context, req request, address string) (answere
 		return answered{}, err
 	}
 	began, class, ahead := time.Now(), l.measured(req.class), l.Pending()
-	reply, err := l.Do(ctx, c.message(req))
+	call, collector := c.message(req), c.collectorOf(ctx)
+	call.WantsTimes = collector != nil
+	reply, err := l.Do(ctx, call)
+	took := time.Since(began)
 	if err == nil {
-		now := time.Now()
-		l.note(class, now, now.Sub(began), ahead)
+		l.note(class, began.Add(took), took, ahead)
+	}
+	if collector != nil {
+		c.reportTimes(collector, address, took, reply)
 	}
 	return c.take(reply, address, err)
 }

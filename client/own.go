@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -81,6 +83,26 @@ func (c *Client) sendDirect(ctx context.Context, req request) (answered, error) 
 	case <-ctx.Done():
 		return answered{}, kverror.AsError(ctx.Err())
 	}
+}
+
+// collectorOf returns where the requests of a gateway leave their times, or nil.
+func (c *Client) collectorOf(ctx context.Context) *slowlog.Collector {
+	if c.cfg.own.Serve == nil {
+		return nil
+	}
+	return slowlog.CollectorOf(ctx)
+}
+
+// reportTimes passes on the times of a request that went over a link. What the node has not accounted for was a wait for that node.
+func (c *Client) reportTimes(to *slowlog.Collector, address string, took time.Duration, reply *kvv1.SessionReply) {
+	if took <= max(to.Longest().Took, slowlog.Noticeable) {
+		return
+	}
+	times, nodes := slowlog.FromMicros(reply.GetSpentUs(), reply.GetSlowest()), c.view.Load().topology.Nodes
+	if i := slices.IndexFunc(nodes, func(n topology.Node) bool { return n.Address == address }); i >= 0 {
+		times.AddReplica(nodes[i].Incarnation, max(took-times.Sum(), 0), 0)
+	}
+	to.Report(took, &times)
 }
 
 // ownNodeTimeout is how long GetWithinNode waits. Other nodes may still be asked afterwards.

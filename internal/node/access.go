@@ -15,6 +15,7 @@ import (
 // checkedCall is a call of a session that its caller may make.
 type checkedCall struct {
 	*kvv1.SessionCall
+	ctx   context.Context
 	reply func(*kvv1.SessionReply)
 	// ahead is set if the call is allowed only by the client's topology, if at all, which this node has to fetch first.
 	ahead bool
@@ -44,7 +45,8 @@ func (p *checkedCall) check(t *topology.Topology, caller *access.Caller) bool {
 }
 
 // serveBlocking serves a call that may have to wait.
-func (s kvService) serveBlocking(ctx context.Context, a arrival, caller *access.Caller, p checkedCall) {
+func (s kvService) serveBlocking(a arrival, caller *access.Caller, p checkedCall) {
+	ctx := p.ctx
 	if p.ahead {
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		caller.CatchUp(short, p.SessionCall)

@@ -98,7 +98,7 @@ func (n *Node) startGateways() {
 		serve(httpkv.New(httpkv.Config{
 			Client: g.client.Load, Service: kvService{Coordinator: n.coordinator, node: n}, Topology: n.fence.Topology, Ready: n.ready,
 			Wall: n.clock.Wall, CheckClock: n.clock.CheckOffset, Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
-			Logger: n.cfg.Logger, Metrics: n.registry, Grace: n.cfg.DrainTimeout,
+			Logger: n.cfg.Logger, Metrics: n.registry, Grace: n.cfg.DrainTimeout, SlowLog: n.slowLog,
 		}).Serve, g.httpListener)
 	}
 }

@@ -339,7 +339,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
-		Fence: n.fence, Clock: n.clock, Peers: n.peers, Scan: n.coordinator.Scan, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
+		Fence: n.fence, Clock: n.clock, Peers: n.peers, Scan: n.coordinator.ScanForFeed, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 		Current: n.coordinator.Current, Preempt: n.coordinator.Preempt, Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
 		SharedReaderBytes: 2 * cfg.bufferBytes(),
 	})

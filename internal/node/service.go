@@ -105,11 +105,14 @@ func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, 
 			free := caller.Free(t)
 			var blocking []checkedCall
 			for _, c := range s.shedLoad(a, calls, reply) {
-				p := checkedCall{SessionCall: c, reply: reply}
+				p := checkedCall{SessionCall: c, ctx: ctx, reply: reply}
+				if c.GetWantsTimes() {
+					p.collectTimes()
+				}
 				if !free && !p.check(t, caller) {
 					continue
 				}
-				if p.ahead || !s.serveKey(ctx, a, c, p.reply) {
+				if p.ahead || !s.serveKey(p.ctx, a, c, p.reply) {
 					blocking = append(blocking, p)
 				}
 			}
@@ -120,9 +123,9 @@ func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, 
 				var wg sync.WaitGroup
 				defer wg.Wait()
 				for _, p := range blocking[1:] {
-					s.node.pool.GoFor(&wg, func() { s.serveBlocking(ctx, a, caller, p) })
+					s.node.pool.GoFor(&wg, func() { s.serveBlocking(a, caller, p) })
 				}
-				s.serveBlocking(ctx, a, caller, blocking[0])
+				s.serveBlocking(a, caller, blocking[0])
 			}
 		})
 }

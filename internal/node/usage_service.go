@@ -10,7 +10,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // usageService tells who uses the node, and what was slow.
@@ -38,6 +40,17 @@ func (s usageService) GetSlowRequests(ctx context.Context, r *adminv1.GetSlowReq
 		})
 	}
 	return resp, nil
+}
+
+// collectTimes has the times of a call go into its reply, and not into this node's slow log.
+func (p *checkedCall) collectTimes() {
+	collector, reply := &slowlog.Collector{}, p.reply
+	p.ctx, p.reply = slowlog.WithCollector(p.ctx, collector), func(r *kvv1.SessionReply) {
+		if part := collector.Longest(); part.Took > 0 {
+			r.SpentUs, r.Slowest = part.Micros(), part.Slowest
+		}
+		reply(r)
+	}
 }
 
 // mayWatch reports whether the caller may learn how a namespace is used.

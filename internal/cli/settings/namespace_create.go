@@ -50,6 +50,7 @@ be changed later:
 With --redis, the namespace behaves as one Redis database, with hashes, sets, lists, sorted sets and
 streams. It is short for --conditional --partition none --feed 10m; backups and keyspace events need
 the feed. For programs that use {tags}, add --partition tag, which spreads them over the cluster.
+For a cache, add --max-bytes SIZE --when-full evict; its feed then has no values.
 
 With --database-0 the namespace is conditional, too, and becomes database 0 for clients of Redis, so
 that they can use INCR, SET NX, EXPIRE and locks without a SELECT. What they have stored in the
@@ -73,6 +74,9 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 					return terminal.Usagef("--redis cannot be combined with --partition key: with tag, each key without a tag is a partition by itself")
 				}
 				settings.FeedMs = cmp.Or(settings.FeedMs, new(uint64(redisFeed.Milliseconds())))
+				if settings.GetEvict() && settings.GetFeedMs() > 0 && !cmd.Flags().Changed("feed") { // it would be larger than the cache
+					settings.FeedValues = cmp.Or(settings.FeedValues, new(false))
+				}
 			}
 			if conditional || database0 || redis {
 				settings.Conditional = new(true)

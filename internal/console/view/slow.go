@@ -114,7 +114,10 @@ func (g slowGroup) explain(t *topology.Topology) string {
 		return fmt.Sprintf("%s on key %s of namespace %s runs for long, and holds up its key or partition: let %s do less in one command",
 			g.commonest(SlowRequest.commandText), key, name, client)
 	case slowlog.Key:
-		return fmt.Sprintf("requests of namespace %s wait behind others for key %s or its partition; unless a slow command is named above, it is a hot key: see kvctl top", name, key)
+		if others := slices.DeleteFunc(slices.Clone(g.requests), func(r SlowRequest) bool { return r.keyText() == key }); 2*len(others) > len(g.requests) {
+			return fmt.Sprintf("requests for various keys of namespace %s wait behind others of their key or partition: see the busiest with kvctl namespace partitions", name)
+		}
+		return fmt.Sprintf("requests of namespace %s wait behind others for key %s, which is hot or has slow requests: see kvctl top", name, key)
 	case slowlog.Lock:
 		return fmt.Sprintf("requests of namespace %s wait for transactions that have locked key %s: let fewer transactions use that key", name, key)
 	case slowlog.Share, slowlog.Processor:

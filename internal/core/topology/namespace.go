@@ -500,6 +500,9 @@ func (ns *Namespace) Warnings() []string {
 			out = append(out, q.name+": "+w)
 		}
 	}
+	if ns.Limits.Evict && ns.Feed.On() && !ns.Feed.KeysOnly {
+		out = append(out, "its feed keeps evicted values, too, and can take more disk space than the size limit: to avoid that, use --feed-values=false")
+	}
 	if ns.Strength() != quorum.Strong {
 		out = append(out, fmt.Sprintf("reads are %s: N=%d, W=%d, R=%d", ns.StrengthText(), ns.N, ns.Need(ns.W), ns.Need(ns.R)))
 	}

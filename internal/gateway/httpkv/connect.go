@@ -22,6 +22,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -72,7 +73,7 @@ func (x *exchange) connect() error {
 	if err != nil {
 		return err
 	}
-	ctx := x.within(timeout)
+	ctx := slowlog.WithCollector(x.within(timeout), nil) // the coordinator knows who asks, and logs it
 	if x.conn.authorization != "" {
 		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(secure.MDAuthorization, x.conn.authorization))
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"net/url"
@@ -17,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -42,6 +44,9 @@ type exchange struct {
 	// unsureOfNamespace is set if a write is identified only because this node does not know its namespace.
 	unsureOfNamespace bool
 
+	// parts has the times of the requests that were made for it.
+	parts slowlog.Collector
+
 	// status is 0 until the reply has begun.
 	status int
 	// leave gives back the room of a large body, and cancel ends the context of the request. Both may be nil.
@@ -55,10 +60,31 @@ func (x *exchange) allowed(call *kvv1.SessionCall) (done func(error), err error)
 	if t := x.cfg.Topology(); !x.caller.Free(t) {
 		note, err = x.caller.Begin(t, call)
 	}
-	if note == nil {
-		return func(error) {}, err
+	began := time.Now()
+	return func(err error) {
+		if x.logIfSlow(call, time.Since(began), err); note != nil {
+			note(jsondoc.Fault(err))
+		}
+	}, err
+}
+
+func (x *exchange) logIfSlow(call *kvv1.SessionCall, took time.Duration, err error) {
+	t := x.cfg.Topology()
+	ns := t.Namespace(x.namespace)
+	if took < t.Settings.SlowRequest || ns == nil {
+		return
 	}
-	return func(err error) { note(jsondoc.Fault(err)) }, nil
+	e := slowlog.Entry{
+		Ended: time.Now(), Took: took, Times: x.parts.Longest().Times, Namespace: ns.ID, Command: x.op.name, Key: x.key, Keys: min(len(x.key), 1),
+		User: x.caller.Who().User, Address: x.r.RemoteAddr, Bytes: int(max(x.r.ContentLength, 0)), Aborted: errors.Is(err, context.DeadlineExceeded),
+	}
+	if ops := call.GetCommit().GetOperations(); len(ops) > 0 {
+		e.Key, e.Keys = ops[0].GetKey(), len(ops)
+	}
+	if err != nil && !errors.Is(err, client.ErrNotFound) {
+		e.Failure = describe(err).Reason
+	}
+	x.cfg.SlowLog.Add(e)
 }
 
 // mostJSONBytes is how many bytes a body in JSON may have. What its values may have is checked later.
@@ -165,7 +191,7 @@ func (x *exchange) within(timeout time.Duration) context.Context {
 	if x.cancel != nil {
 		x.cancel()
 	}
-	ctx, cancel := context.WithTimeout(access.WithCaller(x.conn.ctx, x.caller), min(timeout, maxTimeout))
+	ctx, cancel := context.WithTimeout(slowlog.WithCollector(x.conn.ctx, &x.parts), min(timeout, maxTimeout))
 	x.cancel = cancel
 	return ctx
 }

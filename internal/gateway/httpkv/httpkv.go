@@ -23,6 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -42,6 +43,8 @@ type Config struct {
 	CheckClock func() error
 	// Guard checks who may do what.
 	Guard *access.Guard
+	// SlowLog gets the requests that were slow.
+	SlowLog *slowlog.Log
 	// Transport secures connections.
 	Transport rpc.Transport
 	// Hosts are the names to which the server answers without TLS, besides addresses and localhost.

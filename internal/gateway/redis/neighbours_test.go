@@ -123,3 +123,26 @@ func TestSlowlog(t *testing.T) {
 	r.says("count should be", "slowlog", "get", "-2")
 	r.says("unknown subcommand", "slowlog", "show")
 }
+
+// A write that another node coordinates has one entry, at the node of its client, which says where the time went.
+func TestSlowlogAtEveryNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.set(t, map[string]string{"slow_request": "1ms"})
+	c.limited(t, &adminv1.NamespaceSettings{MaxRatePerNode: new(uint64(100))})
+	for _, gateway := range c.gateways {
+		r := dial(t, gateway)
+		r.becomes("+OK\r\n", "select", "app")
+		r.want("+OK\r\n", "slowlog", "reset")
+		for i := 0; !strings.Contains(r.do("slowlog", "get", "1"), "rate limit"); i++ {
+			if r.do("set", "k", strings.Repeat("v", 40_000)); i == 500 {
+				t.Fatalf("at %s: %q", gateway, r.do("slowlog", "get", "2"))
+			}
+		}
+	}
+	for _, gateway := range c.gateways {
+		if log := in(t, "app", gateway).do("slowlog", "get", "-1"); strings.Contains(log, "\nput\r") {
+			t.Errorf("at %s: %q", gateway, log)
+		}
+	}
+}

@@ -27,6 +27,8 @@ type demand struct {
 	keys, bytes int
 	// adds is set if it may make its namespace larger.
 	adds bool
+	// unmetered is set if the rate limit does not apply, because it would break a backup, a watch or a link.
+	unmetered bool
 	// waitsLater is set if it calls awaitShare itself. A write that gets its version first is not held to Limits.StartBy: its wait is
 	// then like a delay of the network.
 	waitsLater bool
@@ -39,8 +41,6 @@ const (
 	scanCost = 16
 	// evictionPoll is how often a write looks whether its namespace has made room.
 	evictionPoll = 20 * time.Millisecond
-	// noticeable is from when on the times of a request are passed on to its command, or to another node.
-	noticeable = time.Millisecond / 2
 )
 
 // patience returns until when a request may wait. One that still needs a version has to be given that by startBy.
@@ -80,7 +80,7 @@ func (a *admission) awaitLimits(ns *topology.Namespace, startBy time.Time) error
 
 func (a *admission) awaitRate(now, until time.Time) error {
 	ns := a.namespace
-	if ns.Limits.MaxRatePerNode == 0 {
+	if ns.Limits.MaxRatePerNode == 0 || a.unmetered {
 		return nil
 	}
 	wait, ok := a.account.Bucket.Reserve(now, ns.Limits.MaxRatePerNode, fairshare.Cost(a.keys, a.bytes), until.Sub(now))
@@ -152,14 +152,14 @@ func (a *admission) charge(now time.Time, took time.Duration, err error) {
 	if err == nil && a.op == opPut {
 		a.account.Add(usage.WrittenBytes, int64(a.bytes))
 	}
-	if rate, debt := a.namespace.Limits.MaxRatePerNode, fairshare.Cost(1, a.replyBytes)-1; rate > 0 && debt > 0 {
+	if rate, debt := a.namespace.Limits.MaxRatePerNode, fairshare.Cost(1, a.replyBytes)-1; rate > 0 && debt > 0 && !a.unmetered {
 		a.account.Bucket.Reserve(now, rate, debt, time.Hour)
 	}
 	if e := kverror.AsError(err); e != nil && (e.Code == codes.ResourceExhausted || e.Reason == kverror.ReasonNamespaceFull || e.Reason == kverror.ReasonPartitionFull) {
 		a.account.Add(usage.Refused, 1)
 	}
 	r := a.run
-	if took += r.spent.Of[slowlog.Processor]; took < noticeable {
+	if took += r.spent.Of[slowlog.Processor]; took < slowlog.Noticeable {
 		return
 	}
 	if collector := slowlog.CollectorOf(a.ctx); collector != nil {

@@ -154,7 +154,7 @@ func (c *Coordinator) Propose(epoch uint64, op *replicav1.Propose, done func(*re
 		if err == nil {
 			res = decisionProto(d, change.settles())
 		}
-		if t := change.times(); t.Sum() >= noticeable {
+		if t := change.times(); t.Sum() >= slowlog.Noticeable {
 			res.SpentUs, res.Slowest = t.Micros(), t.Slowest
 		}
 		res.Sent, res.Now = change.Sent, uint64(c.cfg.Clock.Last())

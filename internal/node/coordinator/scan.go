@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -41,8 +42,17 @@ var firstPageRecords = metamorphic.Limit("coordinator.firstPageRecords", 1000, 8
 
 // Scan returns one page of a namespace's records in key order. Each record is what a quorum read of its
 // key would have returned at some moment during the scan. In a conditional namespace, a page within a partition is one moment.
-func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (_ *kvv1.ScanResponse, err error) {
-	run, admission := c.ownGoroutine(ctx), &admission{demand: demand{op: opScan, verb: "scan", key: r.GetPrefix(), keys: 1}}
+func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (*kvv1.ScanResponse, error) {
+	return c.scanPage(ctx, r, r.GetRaw() && slowlog.CollectorOf(ctx) == nil) // the raw scans that come through no gateway are backups
+}
+
+// ScanForFeed is Scan for the snapshot of a watch or a link.
+func (c *Coordinator) ScanForFeed(ctx context.Context, r *kvv1.ScanRequest) (*kvv1.ScanResponse, error) {
+	return c.scanPage(ctx, r, true)
+}
+
+func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, unmetered bool) (_ *kvv1.ScanResponse, err error) {
+	run, admission := c.ownGoroutine(ctx), &admission{demand: demand{op: opScan, verb: "scan", key: r.GetPrefix(), keys: 1, unmetered: unmetered}}
 	if err := admission.begin(run, r, Limits{Arrived: time.Now()}); err != nil {
 		return nil, err
 	}

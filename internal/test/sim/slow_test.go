@@ -11,7 +11,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // slowAs returns the slow requests of all nodes, as a user gets them.
@@ -69,5 +71,35 @@ func TestSlowLogAndRights(t *testing.T) {
 		if seen := fmt.Sprint(operators, hot); len(operators) != len(own) || !strings.Contains(hot, "writes_per_second") || strings.Contains(seen, "secret") {
 			t.Errorf("an operator who may not read sees %d of %d requests, or a key: %.1000s", len(operators), len(own), seen)
 		}
+	})
+}
+
+// A rate limit delays an application, and then refuses it. It holds up neither the other namespaces nor a backup.
+func TestRateLimit(t *testing.T) {
+	world(t, sim.Config{Seed: 9, Nodes: 1, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		settings := &adminv1.NamespaceSettings{MaxRatePerNode: new(uint64(100))}
+		if _, err := w.Control("orch1").CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{Name: "app", Settings: settings}); err != nil {
+			t.Fatal(err)
+		}
+		c, in := w.Client(), client.Namespace("app")
+		defer c.Close()
+		began := time.Now()
+		for i := range 600 {
+			put(t, c, fmt.Sprint(i), "v", in)
+		}
+		if took := time.Since(began); took < 4900*time.Millisecond || took > 5100*time.Millisecond { // of virtual time
+			t.Errorf("600 puts at 100 a second, after a burst of 100, take %s", took)
+		}
+		put(t, c, "large", strings.Repeat("v", 1_000_000), in)
+		_, err := kvv1.NewKVServiceClient(w.Conn("node1")).Get(timeout(t, time.Second), &kvv1.GetRequest{Namespace: "app", Key: []byte("1")})
+		if e := kverror.AsError(err); e == nil || e.Reason != kverror.ReasonRateLimited || e.RetryAfter == 0 {
+			t.Errorf("a get after a large put: %v", err)
+		}
+		began = time.Now()
+		put(t, c, "k", "v")
+		if _, _, err := c.ScanPage(t.Context(), client.Range{}, nil, in, client.Raw()); err != nil || time.Since(began) > 200*time.Millisecond {
+			t.Errorf("another namespace and the scan of a backup take %s: %v", time.Since(began), err)
+		}
+		want(t, c, "1", "v", in) // the client tries again
 	})
 }

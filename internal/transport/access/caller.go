@@ -336,11 +336,6 @@ func Has(ctx context.Context, namespace uint32, right topology.Rights) bool {
 	return !c.enforced(t) || s.err == nil && (s.rights == nil || includes(s.rights.In(namespace), right))
 }
 
-// WithCaller returns a context of which From names the caller, for a request that has come through a gateway.
-func WithCaller(ctx context.Context, c *Caller) context.Context {
-	return context.WithValue(ctx, callerKey{}, c)
-}
-
 func orDefault(namespace string) string { return cmp.Or(namespace, topology.DefaultNamespace) }
 
 // notedRights returns the rights for a namespace whose use is noted.

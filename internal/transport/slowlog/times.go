@@ -41,6 +41,9 @@ var causeNames = [...]string{"processor", "share", "rate", "eviction", "key", "l
 // String returns the name by which programs know a cause.
 func (c Cause) String() string { return causeNames[c] }
 
+// Noticeable is from when on the times of a request are passed on to its command, or to another node.
+const Noticeable = time.Millisecond / 2
+
 // Times says where the time of a request went. It has a fixed size, so that every request can keep one.
 type Times struct {
 	Of [Other]time.Duration

@@ -3144,7 +3144,10 @@ type SessionCall struct {
 	// The client learns the uptime from the header of the stream and from replies to pings. It sets
 	// this field to the uptime at which it sends the call plus 600 ms, so the node also learns how
 	// long the call has been under way.
-	StartByMs     uint64 `protobuf:"varint,10,opt,name=start_by_ms,json=startByMs,proto3" json:"start_by_ms,omitempty"`
+	StartByMs uint64 `protobuf:"varint,10,opt,name=start_by_ms,json=startByMs,proto3" json:"start_by_ms,omitempty"`
+	// The caller is a node that serves a client of Redis or HTTP, and keeps the slow log for it. The
+	// reply then says where the time went.
+	WantsTimes    bool `protobuf:"varint,18,opt,name=wants_times,json=wantsTimes,proto3" json:"wants_times,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3331,6 +3334,13 @@ func (x *SessionCall) GetStartByMs() uint64 {
 		return x.StartByMs
 	}
 	return 0
+}
+
+func (x *SessionCall) GetWantsTimes() bool {
+	if x != nil {
+		return x.WantsTimes
+	}
+	return false
 }
 
 type isSessionCall_Request interface {
@@ -3550,7 +3560,11 @@ type SessionReply struct {
 	//	*SessionReply_Redis
 	Response isSessionReply_Response `protobuf_oneof:"response"`
 	// The node uses nearly all its CPU, so other replicas should coordinate a part of the requests.
-	Busy          bool `protobuf:"varint,16,opt,name=busy,proto3" json:"busy,omitempty"`
+	Busy bool `protobuf:"varint,16,opt,name=busy,proto3" json:"busy,omitempty"`
+	// For wants_times: microseconds in the order of slowlog.Cause, and the replica that the request
+	// has waited for longest. Absent for a quick request.
+	SpentUs       []uint64 `protobuf:"varint,18,rep,packed,name=spent_us,json=spentUs,proto3" json:"spent_us,omitempty"`
+	Slowest       uint64   `protobuf:"varint,19,opt,name=slowest,proto3" json:"slowest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3737,6 +3751,20 @@ func (x *SessionReply) GetBusy() bool {
 		return x.Busy
 	}
 	return false
+}
+
+func (x *SessionReply) GetSpentUs() []uint64 {
+	if x != nil {
+		return x.SpentUs
+	}
+	return nil
+}
+
+func (x *SessionReply) GetSlowest() uint64 {
+	if x != nil {
+		return x.Slowest
+	}
+	return 0
 }
 
 type isSessionReply_Response interface {
@@ -4179,7 +4207,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\await_ms\x18\x02 \x01(\rR\x06waitMs\"]\n" +
 	"\rTraceResponse\x120\n" +
 	"\x06events\x18\x01 \x03(\v2\x18.kvasir.kv.v1.TraceEventR\x06events\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xd0\x06\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xf1\x06\n" +
 	"\vSessionCall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -4199,14 +4227,16 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\aget_all\x18\x10 \x01(\v2\x1b.kvasir.kv.v1.GetAllRequestH\x00R\x06getAll\x122\n" +
 	"\x05redis\x18\x11 \x01(\v2\x1a.kvasir.kv.v1.RedisRequestH\x00R\x05redis\x12\x1e\n" +
 	"\vstart_by_ms\x18\n" +
-	" \x01(\x04R\tstartByMsB\t\n" +
+	" \x01(\x04R\tstartByMs\x12\x1f\n" +
+	"\vwants_times\x18\x12 \x01(\bR\n" +
+	"wantsTimesB\t\n" +
 	"\arequest\"&\n" +
 	"\vPingRequest\x12\x17\n" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"Z\n" +
 	"\fPingResponse\x12\x17\n" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12\x1b\n" +
-	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\"\xe0\x06\n" +
+	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\"\x95\a\n" +
 	"\fSessionReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x05error\x18\x02 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x12-\n" +
@@ -4225,7 +4255,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x06commit\x18\x0e \x01(\v2\x1c.kvasir.kv.v1.CommitResponseH\x00R\x06commit\x127\n" +
 	"\aget_all\x18\x0f \x01(\v2\x1c.kvasir.kv.v1.GetAllResponseH\x00R\x06getAll\x123\n" +
 	"\x05redis\x18\x11 \x01(\v2\x1b.kvasir.kv.v1.RedisResponseH\x00R\x05redis\x12\x12\n" +
-	"\x04busy\x18\x10 \x01(\bR\x04busyB\n" +
+	"\x04busy\x18\x10 \x01(\bR\x04busy\x12\x19\n" +
+	"\bspent_us\x18\x12 \x03(\x04R\aspentUs\x12\x18\n" +
+	"\aslowest\x18\x13 \x01(\x04R\aslowestB\n" +
 	"\n" +
 	"\bresponse\"A\n" +
 	"\x0eSessionRequest\x12/\n" +
