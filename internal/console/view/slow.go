@@ -70,19 +70,23 @@ type slowCause struct {
 	replica   uint64
 }
 
-// groupSlow returns the groups of some requests, first those that have held others up, and then those that have lost most time.
+// groupSlow returns the groups of some requests, first those that have held others up, then those that have lost most time, and last
+// those without a known cause.
 func groupSlow(requests []SlowRequest) []slowGroup {
 	byCause, lost := map[slowCause][]SlowRequest{}, map[slowCause]time.Duration{}
 	for _, r := range requests {
 		c := slowCause{cause: r.times().Main(r.took()), namespace: r.GetNamespaceId()}
-		if c.cause == slowlog.Disk || c.cause == slowlog.Replica {
+		switch c.cause {
+		case slowlog.Disk, slowlog.Replica:
 			c.namespace, c.replica = 0, r.GetReplica()
+		case slowlog.Processor: // two waits with one remedy
+			c.cause = slowlog.Share
 		}
 		byCause[c], lost[c] = append(byCause[c], r), lost[c]+r.took()
 	}
-	runs := func(c slowCause) string { return display.YesNo(c.cause == slowlog.Program) }
+	rank := map[slowlog.Cause]int{slowlog.Program: -1, slowlog.Other: 1}
 	causes := slices.SortedFunc(maps.Keys(byCause), func(a, b slowCause) int {
-		return cmp.Or(cmp.Compare(runs(b), runs(a)), cmp.Compare(lost[b], lost[a]), cmp.Compare(a.cause, b.cause), cmp.Compare(a.namespace, b.namespace), cmp.Compare(a.replica, b.replica))
+		return cmp.Or(cmp.Compare(rank[a.cause], rank[b.cause]), cmp.Compare(lost[b], lost[a]), cmp.Compare(a.cause, b.cause), cmp.Compare(a.namespace, b.namespace), cmp.Compare(a.replica, b.replica))
 	})
 	return display.Convert(causes, func(c slowCause) slowGroup {
 		slices.SortStableFunc(byCause[c], func(a, b SlowRequest) int { return cmp.Compare(b.GetTookUs(), a.GetTookUs()) })
@@ -120,7 +124,7 @@ func (g slowGroup) explain(t *topology.Topology) string {
 		return fmt.Sprintf("requests of namespace %s wait behind others for key %s, which is hot or has slow requests: see kvctl top", name, key)
 	case slowlog.Lock:
 		return fmt.Sprintf("requests of namespace %s wait for transactions that have locked key %s: let fewer transactions use that key", name, key)
-	case slowlog.Share, slowlog.Processor:
+	case slowlog.Share:
 		return fmt.Sprintf("requests of namespace %s, most from %s, wait because the nodes get more work than they can do: see who sends it with kvctl top", name, client)
 	case slowlog.Rate:
 		return fmt.Sprintf("requests of namespace %s, most from %s, wait for its rate limit: send less, or use kvctl namespace set %s --max-rate-per-node N", name, client, parse.ShellWord(name))

@@ -17,7 +17,7 @@ func tick(r *run) (ts hlc.Timestamp, err error) {
 	if clock.Covers(hlc.At(clock.Now() + 1)) {
 		return clock.Tick()
 	}
-	err = r.block(func(context.Context) (err error) {
+	err = r.awaitOwnDisk(func(context.Context) (err error) {
 		ts, err = clock.Tick()
 		return err
 	})
@@ -29,7 +29,7 @@ func advanceClock(r *run, ts hlc.Timestamp) error {
 	if r.c.cfg.Clock.Covers(ts) {
 		return r.c.cfg.Clock.ObserveTimestamp(ts)
 	}
-	return r.block(func(context.Context) error { return r.c.cfg.Clock.ObserveTimestamp(ts) })
+	return r.awaitOwnDisk(func(context.Context) error { return r.c.cfg.Clock.ObserveTimestamp(ts) })
 }
 
 // observeTimestamp moves the clock past a version that a client is about to see, so that what this node writes

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -180,6 +181,15 @@ func (r *run) spend(cause slowlog.Cause, f func()) {
 	began := time.Now()
 	f()
 	r.spent.Of[cause] += time.Since(began)
+}
+
+// awaitOwnDisk is block for a function that waits for the disk of this node.
+func (r *run) awaitOwnDisk(f func(context.Context) error) error {
+	began := time.Now()
+	err := r.block(f)
+	waited := time.Since(began)
+	r.spent.AddReplica(r.c.cfg.Self, waited, waited)
+	return err
 }
 
 // times returns where the time of a change has gone since it was submitted. What no round has accounted for, it has waited in the queue.

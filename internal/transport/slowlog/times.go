@@ -82,10 +82,10 @@ func (t *Times) blame(node uint64, waited time.Duration) {
 }
 
 // Main returns the cause of most of the time that a request has taken. A wait behind others counts half: if the request itself was slow
-// for some reason, so were they.
+// for some reason, so were they. So does Other, which explains nothing.
 func (t *Times) Main(took time.Duration) Cause {
 	weights := append(t.Of[:], took-t.Sum())
-	weights[Key] /= 2
+	weights[Key], weights[Other] = weights[Key]/2, weights[Other]/2
 	return Cause(slices.Index(weights, slices.Max(weights)))
 }
 
