@@ -13,6 +13,9 @@ import (
 // versionTurn is shorter than the swings of a noisy machine, so that these hit both versions alike.
 const versionTurn = 100 * time.Millisecond
 
+// sharedFor is after how long a node no longer keeps a share for a namespace that has stopped.
+const sharedFor = 12 * time.Second
+
 // versionBench compares the servers of this version with those of another one, in one region and without partitions.
 type versionBench struct {
 	partitionBench // whose jobs last one turn
@@ -51,25 +54,23 @@ func (b *partitionBench) besideBefore(ctx context.Context, each time.Duration) e
 // round measures all loads on two clusters, of which number own has this version. Reads come before all puts: the cost of a scan depends
 // on when the last flush happened to be.
 func (v *versionBench) round(ctx context.Context, clusters [2]*kvasir, own int) (err error) {
-	namespaces := [2]string{"ordinary", "conditional"}
-	var stores [2][2]ycsb.Store
-	for n, name := range namespaces {
+	for n, namespace := range []string{"ordinary", "conditional"} {
+		var stores [2]ycsb.Store
 		for i, k := range clusters {
-			if stores[n][i], err = v.filled(ctx, k, name, v.records, smallValue, fmt.Sprint("--conditional=", name == "conditional")); err != nil {
+			if stores[i], err = v.filled(ctx, k, namespace, v.records, smallValue, fmt.Sprint("--conditional=", n > 0)); err != nil {
 				return err
 			}
 		}
-	}
-	for _, load := range []struct {
-		name string
-		on   func(ycsb.Store) job
-	}{
-		{"gets", func(s ycsb.Store) job { return v.gets(s, manyThreads) }},
-		{"scans of 100 records", v.scansOf100},
-		{"puts", func(s ycsb.Store) job { return v.puts(s, manyThreads, v.records) }},
-	} {
-		for n, namespace := range namespaces {
-			c, err := v.alternate(ctx, clusters, [2]job{load.on(stores[n][0]), load.on(stores[n][1])})
+		time.Sleep(time.Duration(n) * sharedFor)
+		for _, load := range []struct {
+			name string
+			on   func(ycsb.Store) job
+		}{
+			{"gets", func(s ycsb.Store) job { return v.gets(s, manyThreads) }},
+			{"scans of 100 records", v.scansOf100},
+			{"puts", func(s ycsb.Store) job { return v.puts(s, manyThreads, v.records) }},
+		} {
+			c, err := v.alternate(ctx, clusters, [2]job{load.on(stores[0]), load.on(stores[1])})
 			if err != nil {
 				return err
 			}
