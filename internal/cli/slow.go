@@ -55,7 +55,7 @@ of those.`,
 			return term.Print(display.Object{"count", len(requests), "causes", report.Causes, "requests", report.Docs}, func(w io.Writer) {
 				if len(requests) == 0 {
 					fmt.Fprintf(w, "no request has taken longer than %s in the last %s\nto see quicker ones from now on: kvctl config set slow_request %s\n",
-						threshold, display.DurationText(since), display.DurationText(max(t.Settings.SlowRequest/5, time.Millisecond)))
+						threshold, display.DurationText(since), max(t.Settings.SlowRequest/5, time.Millisecond))
 					return
 				}
 				display.Lines(w, report.Causes)

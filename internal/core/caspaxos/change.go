@@ -33,6 +33,8 @@ const (
 	Commit
 	// Run runs a Program.
 	Run
+	// Copy applies all Parts, which are puts and deletes of another namespace, with the versions and expiries that they have there.
+	Copy
 )
 
 // When is the condition of a change.
@@ -99,7 +101,8 @@ type Change struct {
 	Verb Verb
 	When When
 	// Version is for IfVersion and IfUnchanged, ExpiresAt for the latter. For Restore and Resolve, Version is the one that the
-	// value gets, and for Restore ExpiresAt, too. For Settle, it is the greatest one that a replica is known to have.
+	// value gets, and for Restore ExpiresAt, too. For Settle, it is the greatest one that a replica is known to have, and for Copy
+	// the greatest one of the parts.
 	Version   record.Version
 	ExpiresAt int64
 	// Value is for Put and Append, By for Add.
@@ -112,7 +115,7 @@ type Change struct {
 	Reclaims bool
 	// MaxValue is how long a value may become.
 	MaxValue int
-	// Parts are for Commit, each with another key. Program is for Run. With ReadOnly it never writes, and may run any number of times.
+	// Parts are for Commit and Copy, each with another key. Program is for Run. With ReadOnly it never writes, and may run any number of times.
 	// A Lock is ReadOnly if its transaction writes no key.
 	Parts    []Change
 	Program  Program
@@ -147,7 +150,7 @@ func (e Expiry) From(written int64) int64 {
 // Floor returns the time that the version of a change has to be above.
 func (c *Change) Floor() hlc.Timestamp {
 	switch {
-	case c.Verb == Restore, c.Step == Resolve:
+	case c.Verb == Restore, c.Verb == Copy, c.Step == Resolve:
 		return c.Version.Time
 	case c.Step != NoStep:
 		return c.Since // or the key would not refuse the transaction once it has dropped the refusal

@@ -15,6 +15,9 @@ type Rows func(key []byte) *State
 // rows instead. A program that writes is declined if its reply has more than replyBytes.
 func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes int) (o Outcome) {
 	defer func() { s.presentBytes += len(o.Present.Payload) }()
+	if c.Verb == Copy {
+		return copyRows(c, version, rows)
+	}
 	row := s
 	if c.Verb != Commit && c.Verb != Run {
 		if row = rows(c.Key); row == nil {

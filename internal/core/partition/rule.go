@@ -30,6 +30,9 @@ const (
 	byNothing
 )
 
+// None is the rule by which all keys share one partition.
+var None = Rule{kind: byNothing}
+
 // The limits of a rule with a prefix.
 const (
 	maxSeparatorBytes = 8
@@ -44,7 +47,7 @@ func Parse(text string) (Rule, error) {
 	case "tag":
 		return Rule{kind: byTag}, nil
 	case "none":
-		return Rule{kind: byNothing}, nil
+		return None, nil
 	}
 	rest, ok := strings.CutPrefix(text, "prefix:")
 	colon := strings.LastIndexByte(rest, ':')

@@ -62,14 +62,16 @@ func (set NamespaceSettings) applyToFeed(f *Feed) error {
 	return nil
 }
 
-func (f Feed) proto() *topologyv1.Feed {
+// Proto converts a feed to its wire form, which is nil if it is off.
+func (f Feed) Proto() *topologyv1.Feed {
 	if !f.On() {
 		return nil
 	}
 	return &topologyv1.Feed{KeepMs: uint64(f.Keep.Milliseconds()), KeysOnly: f.KeysOnly, Since: f.Since, FromCreation: f.FromCreation}
 }
 
-func feedFromProto(pb *topologyv1.Feed) Feed {
+// FeedFromProto converts a feed.
+func FeedFromProto(pb *topologyv1.Feed) Feed {
 	return Feed{Keep: time.Duration(pb.GetKeepMs()) * time.Millisecond, KeysOnly: pb.GetKeysOnly(), Since: pb.GetSince(), FromCreation: pb.GetFromCreation()}
 }
 

@@ -3,6 +3,7 @@ package topology
 import (
 	"cmp"
 	"fmt"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // The home of a user is the namespace for clients that name none, which are those of Redis without SELECT. It is chosen by
@@ -33,8 +34,10 @@ func (t *Topology) checkDatabase0(name string) error {
 		}
 		return CheckName("namespace", name)
 	}
-	if ns := t.Namespace(name); ns == nil || !ns.Conditional {
-		return fmt.Errorf("there is no conditional namespace %q: create one that becomes database 0 with kvctl namespace create NAME --database-0", name)
+	if ns := t.Namespace(name); ns == nil {
+		return fmt.Errorf("there is no conditional namespace %q: create it with kvctl namespace create %s --redis", name, parse.ShellWord(name))
+	} else if !ns.Conditional {
+		return fmt.Errorf("there is no conditional namespace %q: convert it with %s", name, ConvertCommand(name))
 	}
 	return nil
 }

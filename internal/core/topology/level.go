@@ -29,10 +29,12 @@ const (
 	LevelChains
 	// LevelLimits: namespaces may have limits, and records the verdict of a full one.
 	LevelLimits
+	// LevelCopier: namespaces may be converted, and have standbys.
+	LevelCopier
 )
 
 // Supported is the level of this version.
-const Supported = LevelLimits
+const Supported = LevelCopier
 
 // Level returns the least level that these settings need.
 func (s Settings) Level() Level {

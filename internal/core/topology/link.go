@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -11,7 +12,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// LinksNamespace is the conditional namespace in which the nodes keep the progress of links.
+// LinksNamespace is the conditional namespace in which the nodes keep the progress of links and standbys.
 const LinksNamespace = "kvasir-links"
 
 // ConflictsOf returns the name of the namespace for the values of another one that have lost a conflict.
@@ -118,10 +119,10 @@ func (ns *Namespace) CheckLinkable(receives bool) error {
 	case ns.Limits.Evict:
 		return errEvictsLinked(ns)
 	case ns.HasHeads():
-		why = "is conditional and has partitions or collections, of which a link would show half-made changes: use one cluster over three regions, or backups"
+		why = "is conditional and has partitions or collections, of which a link would show half-made changes: use kvctl standby add, or one cluster over three regions"
 	case ns.Conditional && receives:
 		why = "is conditional, and two clusters cannot agree on its writes while the link is cut: " +
-			"use --one-way into an ordinary namespace, or one cluster over three regions"
+			"use kvctl standby add, --one-way into an ordinary namespace, or one cluster over three regions"
 	default:
 		return nil
 	}
@@ -151,7 +152,7 @@ func (t *Topology) CheckLink(l *Link) error {
 	case t.Linked(ns.ID) && t.Site(ns.ID) != l.Site:
 		why = fmt.Sprintf("the links of namespace %s have changed meanwhile: try again", ns.Name)
 	default:
-		return ns.CheckLinkable(l.Receives)
+		return cmp.Or(ns.CheckLinkable(l.Receives), t.checkUnpaired(ns, "be linked"))
 	}
 	return Refuse(Invalid, "CANNOT_LINK", why, "namespace", ns.Name)
 }
@@ -169,10 +170,11 @@ func (t *Topology) checkLinkedFeed(ns *Namespace) error {
 
 // checkLinksKeepState refuses to drop or rename the namespace in which links keep their progress.
 func (t *Topology) checkLinksKeepState(names ...string) error {
-	if len(t.Links) == 0 || !slices.Contains(names, LinksNamespace) {
+	paired := func(ns Namespace) bool { return ns.Standby.Role != Unpaired }
+	if !slices.Contains(names, LinksNamespace) || len(t.Links) == 0 && !slices.ContainsFunc(t.Namespaces, paired) {
 		return nil
 	}
-	return Refuse(Precondition, "NAMESPACE_IN_USE", "namespace "+LinksNamespace+" has the progress of links: first remove them with kvctl link rm",
+	return Refuse(Precondition, "NAMESPACE_IN_USE", "namespace "+LinksNamespace+" has the progress of links and standbys: first remove them with kvctl link rm and kvctl standby rm",
 		"namespace", LinksNamespace)
 }
 

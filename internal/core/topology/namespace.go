@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 )
@@ -62,8 +63,8 @@ type Namespace struct {
 	AlsoW, AlsoR quorum.Spec
 	Reporting    ReportingRules
 	Audit        AuditMode
-	// Conditional: each write of a key is a Paxos round (package caspaxos). W and R are majorities. It
-	// never changes, since the records have another form.
+	// Conditional: each write of a key is a Paxos round (package caspaxos). W and R are majorities. It never
+	// changes, since the records have another form: a conversion fills another namespace.
 	Conditional bool
 	Feed        Feed
 	// Partition says which keys share a vnode. It never changes.
@@ -76,6 +77,15 @@ type Namespace struct {
 	OneRoundTrip   bool
 	ProposerRegion string
 	Limits         Limits
+	// Cutover is its stage while it is being replaced. Replaces is the namespace whose name it takes once it is filled, or 0.
+	Cutover  Cutover
+	Replaces uint32
+	// CopierTerm is the epoch in which the copier that may write it was named.
+	CopierTerm uint64
+	// Floor is above all timestamps that its predecessor has served, and Origin is for Lineage.
+	Floor   hlc.Timestamp
+	Origin  uint32
+	Standby Standby
 }
 
 // NChange says whether N grows or shrinks, or that W and R change.
@@ -268,7 +278,7 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 	}
 	if set.Conditional != nil && *set.Conditional != old.Conditional {
 		return ns, wanted, nil, Refuse(Precondition, "CONDITIONAL_IS_FIXED",
-			fmt.Sprintf("namespace %s cannot become conditional, or stop being so: move its records to another one, as kvctl namespace swap --help shows", name), "namespace", name)
+			fmt.Sprintf("namespace %s cannot stop being conditional, and becomes so only by a conversion, as with %s", name, ConvertCommand(name)), "namespace", name)
 	}
 	wanted = *old
 	if err := set.applyTo(&wanted); err != nil {
@@ -276,9 +286,9 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 	}
 	if wanted.Partition != old.Partition {
 		return ns, wanted, nil, Refuse(Precondition, "PARTITION_IS_FIXED",
-			fmt.Sprintf("the partition rule of namespace %s cannot change: restore a backup into another namespace with kvctl backup restore --partition, as kvctl namespace swap --help shows", name), "namespace", name)
+			fmt.Sprintf("the partition rule of namespace %s changes only by a conversion: use kvctl namespace set %[1]s --partition %s", name, wanted.Partition), "namespace", name)
 	}
-	if err := t.checkLinkedFeed(&wanted); err != nil {
+	if err := cmp.Or(t.checkLinkedFeed(&wanted), t.checkCopiedSettings(old, &wanted)); err != nil {
 		return ns, wanted, nil, err
 	}
 	ns = wanted
@@ -395,7 +405,7 @@ func (t *Topology) DroppableNamespace(name string) (*Namespace, error) {
 	if name == t.Settings.Database0 {
 		return nil, errIsDatabase0(name)
 	}
-	return ns, t.checkLinksKeepState(name)
+	return ns, cmp.Or(t.checkLinksKeepState(name), t.checkUnpaired(ns, "be dropped"))
 }
 
 // errIsDatabase0 refuses to take a namespace away from clients of Redis.
@@ -523,7 +533,7 @@ func ErrNamespaceNotFound(name string) *Refusal {
 
 // ErrNotConditional returns the refusal of a request that only conditional namespaces support.
 func (t *Topology) ErrNotConditional(name string) *Refusal {
-	advice := "create one that is with kvctl namespace create NAME --conditional"
+	advice := "convert it with " + ConvertCommand(name)
 	if t.suggested(name) != nil {
 		advice = "use namespace " + PlaygroundNamespace + ", or " + advice
 	}

@@ -27,7 +27,7 @@ func (ns *Namespace) IsRow(key []byte) bool { return ns.HasHeads() && !ns.Partit
 func (ns *Namespace) ErrNoPartition() error {
 	advice := "use a prefix that includes the partition key"
 	if !ns.Partition.Groups() {
-		advice = "use a namespace that was created with --partition"
+		advice = "convert it with " + ConvertCommand(ns.Name)
 	}
 	return Refuse(Invalid, "NOT_ONE_PARTITION", fmt.Sprintf("a scan in reverse must stay within one partition, and in namespace %s %s: %s", ns.Name, ns.Partition.Describe(), advice), "field", "reverse")
 }

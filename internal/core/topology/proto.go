@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -177,13 +178,19 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		Reporting:      reportingFromProto(pb.GetReporting()),
 		Audit:          AuditMode(pb.GetAudit()),
 		Conditional:    pb.GetConditional(),
-		Feed:           feedFromProto(pb.GetFeed()),
+		Feed:           FeedFromProto(pb.GetFeed()),
 		Layout:         layout,
 		Partition:      rule,
 		ReadOnly:       pb.GetReadOnly(),
 		OneRoundTrip:   pb.GetOneRoundTrip(),
 		ProposerRegion: pb.GetProposerRegion(),
 		Limits:         limitsFromProto(pb.GetLimits()),
+		Cutover:        Cutover(pb.GetCutover()),
+		Replaces:       pb.GetReplaces(),
+		CopierTerm:     pb.GetCopierTerm(),
+		Floor:          hlc.Timestamp(pb.GetFloor()),
+		Origin:         pb.GetOrigin(),
+		Standby:        StandbyFromProto(pb.GetStandby()),
 	}, nil
 }
 
@@ -218,7 +225,7 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		Reporting:       ns.Reporting.proto(),
 		Audit:           topologyv1.AuditMode(ns.Audit),
 		Conditional:     ns.Conditional,
-		Feed:            ns.Feed.proto(),
+		Feed:            ns.Feed.Proto(),
 		Regions:         ns.Layout.String(),
 		Places:          places,
 		Partition:       rule,
@@ -226,6 +233,12 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		OneRoundTrip:    ns.OneRoundTrip,
 		ProposerRegion:  ns.ProposerRegion,
 		Limits:          ns.Limits.proto(),
+		Cutover:         topologyv1.Cutover(ns.Cutover),
+		Replaces:        ns.Replaces,
+		CopierTerm:      ns.CopierTerm,
+		Floor:           uint64(ns.Floor),
+		Origin:          ns.Origin,
+		Standby:         ns.Standby.Proto(),
 	}
 }
 

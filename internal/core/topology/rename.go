@@ -9,7 +9,7 @@ import (
 )
 
 // RenamedNamespace returns a namespace with another name. With swap, there must be one with that name, which gets the name of
-// the first. Limits are for names, and so are the rights and homes of users: access is the change by which they stay with them, or
+// the first. Limits and standbys are for names, and so are the rights and homes of users: access is the change by which they stay with them, or
 // nil. Errors are *Refusal.
 func (t *Topology) RenamedNamespace(name, to string, swap bool) (ns, other *Namespace, access *topologyv1.AccessChange, _ error) {
 	if err := t.checkLinksKeepState(name, to); err != nil {
@@ -41,13 +41,20 @@ func (t *Topology) RenamedNamespace(name, to string, swap bool) (ns, other *Name
 			return nil, nil, nil, Refuse(Precondition, "NAMESPACE_CHANGING", fmt.Sprintf("N or the quorums of namespace %s are changing: try again when that has ended (see kvctl operation ls)", n.Name), "namespace", n.Name)
 		}
 	}
+	check := t.checkUnpaired
+	if swap {
+		check = t.CheckNoCopier
+	}
+	if err := cmp.Or(check(from, "change its name"), check(at, "change its name")); err != nil {
+		return nil, nil, nil, err
+	}
 	first := *from
 	if first.Name = to; !swap {
 		return &first, nil, nil, nil
 	}
 	second := *at
 	second.Name = name
-	first.Limits, second.Limits = at.Limits, from.Limits
+	first.Limits, second.Limits, first.Standby, second.Standby = at.Limits, from.Limits, at.Standby, from.Standby
 	if err := cmp.Or(t.checkLimits(&first), t.checkLimits(&second)); err != nil {
 		return nil, nil, nil, err
 	}
@@ -56,7 +63,7 @@ func (t *Topology) RenamedNamespace(name, to string, swap bool) (ns, other *Name
 
 // errDatabase0Needs refuses to let a namespace that is not conditional replace database 0.
 func errDatabase0Needs(database0, by string) *Refusal {
-	return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf("namespace %s is database 0 for clients of Redis, and %s is not conditional, as they need it: copy its records to a conditional one first", database0, by), "namespace", database0)
+	return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf("namespace %s is database 0 for clients of Redis, and %s is not conditional, as they need it: first run %s", database0, by, ConvertCommand(by)), "namespace", database0)
 }
 
 // exchanged returns the change by which the rights for two namespaces change places, or nil if there are none.

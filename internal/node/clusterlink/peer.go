@@ -2,8 +2,6 @@ package clusterlink
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"math"
 	"slices"
@@ -17,7 +15,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
-	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	"github.com/kvasirdb/kvasir/internal/transport/topowatch"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -72,12 +69,8 @@ func (p *peer) connect(ctx context.Context, last *replicav1.LinkReport) error {
 }
 
 func (p *peer) transport() rpc.Transport {
-	t := rpc.Transport{Dial: p.dial, HandshakeTimeout: maxSilence}
-	if route := p.link.Route; route.Authority != "" {
-		roots := x509.NewCertPool()
-		roots.AppendCertsFromPEM([]byte(route.Authority))
-		t.Security, t.Login = secure.FixedTLS(&tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS13}), secure.Login{Token: route.Token}
-	}
+	t := rpc.ToPeer(p.dial, p.link.Route.Authority, p.link.Route.Token)
+	t.HandshakeTimeout = maxSilence
 	return t
 }
 

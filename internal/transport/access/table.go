@@ -74,14 +74,22 @@ var needs = map[string]need{
 	adminv1.ControlService_ChangeLinks_FullMethodName:     {callers: withRight, right: topology.Operate, changes: true},
 	adminv1.StatusService_ListLinks_FullMethodName:        {callers: withRight, right: topology.Operate},
 
+	// So is the other cluster of a standby.
+	adminv1.ControlService_GetStandby_FullMethodName:    {callers: withRight, right: topology.Read},
+	adminv1.ControlService_ChangeStandby_FullMethodName: {callers: withRight, right: topology.Operate, changes: true},
+	adminv1.CopierService_RunCopier_FullMethodName:      {callers: onlyProcesses},
+	adminv1.CopierService_Quiesce_FullMethodName:        {callers: onlyProcesses},
+
 	// Users get only the namespaces that they have a right to.
 	topologyv1.TopologyService_GetTopology_FullMethodName:   {callers: knownUsers},
 	topologyv1.TopologyService_WatchTopology_FullMethodName: {callers: knownUsers},
 	// The process at the other end checks who comes through.
 	adminv1.TunnelService_Connect_FullMethodName: {callers: knownUsers},
 
-	adminv1.ControlService_UpdateNamespace_FullMethodName: {callers: withRight, right: topology.Manage, changes: true},
-	adminv1.ControlService_DropNamespace_FullMethodName:   {callers: withRight, right: topology.Manage, changes: true},
+	adminv1.ControlService_UpdateNamespace_FullMethodName:  {callers: withRight, right: topology.Manage, changes: true},
+	adminv1.ControlService_ConvertNamespace_FullMethodName: {callers: withRight, right: topology.Manage, changes: true},
+	adminv1.UsageService_SampleCrossings_FullMethodName:    {callers: withRight, right: topology.Read},
+	adminv1.ControlService_DropNamespace_FullMethodName:    {callers: withRight, right: topology.Manage, changes: true},
 
 	adminv1.ControlService_CreateNamespace_FullMethodName:  {callers: withRight, right: topology.Operate, changes: true},
 	adminv1.ControlService_RenameNamespace_FullMethodName:  {callers: withRight, right: topology.Operate, changes: true},

@@ -103,6 +103,8 @@ const (
 	ReasonLinked = "LINKED"
 	// ReasonReadOnly: the namespace is read-only.
 	ReasonReadOnly = "READ_ONLY"
+	// ReasonNamespaceChanged: the namespace is no longer the one that the request was made for.
+	ReasonNamespaceChanged = "NAMESPACE_CHANGED"
 	// ReasonBadRequest: a field has an invalid value. The details name the field.
 	ReasonBadRequest = "BAD_REQUEST"
 	// ReasonNotAllowed: the user has no right to what the request asks for.
@@ -175,6 +177,7 @@ var effects = map[string]effect{
 	ReasonTokenForeign:      nothingDone,
 	ReasonLinked:            decided,
 	ReasonReadOnly:          decided,
+	ReasonNamespaceChanged:  nothingDone,
 	ReasonBadRequest:        maybeDone,
 	ReasonNotAllowed:        nothingDone,
 	ReasonNotKnown:          nothingDone,

@@ -32,11 +32,13 @@ const (
 	Disk
 	// Replica: it has waited for replicas, apart from Disk.
 	Replica
+	// Cutover: it was held while its namespace was converted or switched.
+	Cutover
 	// Other is all the rest. Times do not have it.
 	Other
 )
 
-var causeNames = [...]string{"processor", "share", "rate", "eviction", "key", "lock", "program", "disk", "replica", "other"}
+var causeNames = [...]string{"processor", "share", "rate", "eviction", "key", "lock", "program", "disk", "replica", "cutover", "other"}
 
 // String returns the name by which programs know a cause.
 func (c Cause) String() string { return causeNames[c] }
@@ -92,7 +94,7 @@ func (t *Times) Main(took time.Duration) Cause {
 // causeTexts name the causes for people. Those of Disk and Replica are followed by a node.
 var causeTexts = [...]string{
 	"waiting for a processor", "waiting for its fair share", "rate limit", "waiting for eviction", "behind others on its key", "waiting for a transaction",
-	"running", "disk", "waiting for replica", "other",
+	"running", "disk", "waiting for replica", "held for a cutover", "other",
 }
 
 // Describe says for people where the time of a request went, the longest part first. It leaves out those below a tenth.

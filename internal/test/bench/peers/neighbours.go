@@ -78,6 +78,9 @@ func measureNeighbours(ctx context.Context, args []string) error {
 			return errors.Join(err, b.leftover)
 		}
 	}
+	if len(b.bars) == 0 {
+		return b.leftover
+	}
 	printTable(t, "One client pushes and pops every 5 ms while another namespace is busy: medians of %d runs of %s", b.settings.rounds, b.duration)
 	slices.Reverse(b.bars) // the first one is drawn at the bottom
 	return errors.Join(b.leftover, drawBars(b.picture, "A quiet queue beside a busy namespace", "its p99, in times of that alone",

@@ -1059,6 +1059,7 @@ type AccessEdit struct {
 	//	*AccessEdit_PasswordHash
 	//	*AccessEdit_RevokeCertificate
 	//	*AccessEdit_AcceptCertificate
+	//	*AccessEdit_Home
 	Edit          isAccessEdit_Edit `protobuf_oneof:"edit"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1225,6 +1226,15 @@ func (x *AccessEdit) GetAcceptCertificate() []byte {
 	return nil
 }
 
+func (x *AccessEdit) GetHome() string {
+	if x != nil {
+		if x, ok := x.Edit.(*AccessEdit_Home); ok {
+			return x.Home
+		}
+	}
+	return ""
+}
+
 type isAccessEdit_Of interface {
 	isAccessEdit_Of()
 }
@@ -1296,6 +1306,11 @@ type AccessEdit_AcceptCertificate struct {
 	AcceptCertificate []byte `protobuf:"bytes,13,opt,name=accept_certificate,json=acceptCertificate,proto3,oneof"`
 }
 
+type AccessEdit_Home struct {
+	// Make a namespace the user's database 0.
+	Home string `protobuf:"bytes,14,opt,name=home,proto3,oneof"`
+}
+
 func (*AccessEdit_Add) isAccessEdit_Edit() {}
 
 func (*AccessEdit_Remove) isAccessEdit_Edit() {}
@@ -1317,6 +1332,8 @@ func (*AccessEdit_PasswordHash) isAccessEdit_Edit() {}
 func (*AccessEdit_RevokeCertificate) isAccessEdit_Edit() {}
 
 func (*AccessEdit_AcceptCertificate) isAccessEdit_Edit() {}
+
+func (*AccessEdit_Home) isAccessEdit_Edit() {}
 
 type AddEdit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7638,7 +7655,7 @@ var File_kvasir_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x1bkvasir/admin/v1/admin.proto\x12\x0fkvasir.admin.v1\x1a\x1bkvasir/admin/v1/usage.proto\x1a\x1ckvasir/admin/v1/backup.proto\x1a\x1ekvasir/admin/v1/position.proto\x1a kvasir/topology/v1/control.proto\x1a!kvasir/topology/v1/topology.proto\"\x12\n" +
+	"\x1bkvasir/admin/v1/admin.proto\x12\x0fkvasir.admin.v1\x1a\x1dkvasir/admin/v1/cutover.proto\x1a\x1bkvasir/admin/v1/usage.proto\x1a\x1ckvasir/admin/v1/backup.proto\x1a\x1ekvasir/admin/v1/position.proto\x1a kvasir/topology/v1/control.proto\x1a!kvasir/topology/v1/topology.proto\"\x12\n" +
 	"\x10GetLoginsRequest\"C\n" +
 	"\x11GetLoginsResponse\x12.\n" +
 	"\x05users\x18\x01 \x03(\v2\x18.kvasir.topology.v1.UserR\x05users\"T\n" +
@@ -7691,7 +7708,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"if_version\x18\x02 \x01(\x04R\tifVersion\x12\x1f\n" +
 	"\vrollback_to\x18\x03 \x01(\x04R\n" +
 	"rollbackTo\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"\xe5\x04\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"\xfb\x04\n" +
 	"\n" +
 	"AccessEdit\x12\x14\n" +
 	"\x04user\x18\x01 \x01(\tH\x00R\x04user\x12\x14\n" +
@@ -7707,7 +7724,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	" \x01(\tH\x01R\vremoveToken\x12%\n" +
 	"\rpassword_hash\x18\v \x01(\tH\x01R\fpasswordHash\x12W\n" +
 	"\x12revoke_certificate\x18\f \x01(\v2&.kvasir.topology.v1.RevokedCertificateH\x01R\x11revokeCertificate\x12/\n" +
-	"\x12accept_certificate\x18\r \x01(\fH\x01R\x11acceptCertificateB\x04\n" +
+	"\x12accept_certificate\x18\r \x01(\fH\x01R\x11acceptCertificate\x12\x14\n" +
+	"\x04home\x18\x0e \x01(\tH\x01R\x04homeB\x04\n" +
 	"\x02ofB\x06\n" +
 	"\x04edit\"\x1d\n" +
 	"\aAddEdit\x12\x12\n" +
@@ -8276,12 +8294,16 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\twatermark\x18\t \x01(\x06R\twatermarkB\f\n" +
 	"\n" +
 	"_behind_msB\x11\n" +
-	"\x0f_peer_behind_ms2\xd5\x12\n" +
+	"\x0f_peer_behind_ms2\x84\x15\n" +
 	"\x0eControlService\x12`\n" +
 	"\fRegisterNode\x12$.kvasir.admin.v1.RegisterNodeRequest\x1a%.kvasir.admin.v1.RegisterNodeResponse\"\x03\x90\x02\x02\x12i\n" +
 	"\x0fCreateNamespace\x12'.kvasir.admin.v1.CreateNamespaceRequest\x1a(.kvasir.admin.v1.CreateNamespaceResponse\"\x03\x90\x02\x00\x12i\n" +
 	"\x0fUpdateNamespace\x12'.kvasir.admin.v1.UpdateNamespaceRequest\x1a(.kvasir.admin.v1.UpdateNamespaceResponse\"\x03\x90\x02\x00\x12c\n" +
-	"\rDropNamespace\x12%.kvasir.admin.v1.DropNamespaceRequest\x1a&.kvasir.admin.v1.DropNamespaceResponse\"\x03\x90\x02\x00\x12]\n" +
+	"\rDropNamespace\x12%.kvasir.admin.v1.DropNamespaceRequest\x1a&.kvasir.admin.v1.DropNamespaceResponse\"\x03\x90\x02\x00\x12l\n" +
+	"\x10ConvertNamespace\x12(.kvasir.admin.v1.ConvertNamespaceRequest\x1a).kvasir.admin.v1.ConvertNamespaceResponse\"\x03\x90\x02\x02\x12c\n" +
+	"\rChangeStandby\x12%.kvasir.admin.v1.ChangeStandbyRequest\x1a&.kvasir.admin.v1.ChangeStandbyResponse\"\x03\x90\x02\x00\x12Z\n" +
+	"\n" +
+	"GetStandby\x12\".kvasir.admin.v1.GetStandbyRequest\x1a#.kvasir.admin.v1.GetStandbyResponse\"\x03\x90\x02\x01\x12]\n" +
 	"\vChangeLinks\x12#.kvasir.admin.v1.ChangeLinksRequest\x1a$.kvasir.admin.v1.ChangeLinksResponse\"\x03\x90\x02\x02\x12i\n" +
 	"\x0fRenameNamespace\x12'.kvasir.admin.v1.RenameNamespaceRequest\x1a(.kvasir.admin.v1.RenameNamespaceResponse\"\x03\x90\x02\x00\x12]\n" +
 	"\vListChanges\x12#.kvasir.admin.v1.ListChangesRequest\x1a$.kvasir.admin.v1.ListChangesResponse\"\x03\x90\x02\x01\x12l\n" +
@@ -8477,6 +8499,12 @@ var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(*v1.Condition)(nil),                  // 136: kvasir.topology.v1.Condition
 	(*v1.FoundHealth)(nil),                // 137: kvasir.topology.v1.FoundHealth
 	(*v1.Link)(nil),                       // 138: kvasir.topology.v1.Link
+	(*ConvertNamespaceRequest)(nil),       // 139: kvasir.admin.v1.ConvertNamespaceRequest
+	(*ChangeStandbyRequest)(nil),          // 140: kvasir.admin.v1.ChangeStandbyRequest
+	(*GetStandbyRequest)(nil),             // 141: kvasir.admin.v1.GetStandbyRequest
+	(*ConvertNamespaceResponse)(nil),      // 142: kvasir.admin.v1.ConvertNamespaceResponse
+	(*ChangeStandbyResponse)(nil),         // 143: kvasir.admin.v1.ChangeStandbyResponse
+	(*GetStandbyResponse)(nil),            // 144: kvasir.admin.v1.GetStandbyResponse
 }
 var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	110, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
@@ -8575,76 +8603,82 @@ var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	26,  // 93: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
 	28,  // 94: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
 	30,  // 95: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	103, // 96: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
-	32,  // 97: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
-	48,  // 98: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
-	83,  // 99: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
-	50,  // 100: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
-	52,  // 101: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
-	54,  // 102: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
-	56,  // 103: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
-	34,  // 104: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
-	36,  // 105: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
-	38,  // 106: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
-	44,  // 107: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
-	46,  // 108: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
-	5,   // 109: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
-	7,   // 110: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
-	9,   // 111: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
-	11,  // 112: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
-	16,  // 113: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
-	18,  // 114: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
-	3,   // 115: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
-	68,  // 116: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
-	80,  // 117: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
-	64,  // 118: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
-	60,  // 119: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	105, // 120: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
-	88,  // 121: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
-	91,  // 122: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	95,  // 123: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	97,  // 124: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	100, // 125: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	93,  // 126: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
-	13,  // 127: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	24,  // 128: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	27,  // 129: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	29,  // 130: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	31,  // 131: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	104, // 132: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
-	33,  // 133: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	49,  // 134: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	87,  // 135: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	51,  // 136: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	53,  // 137: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	55,  // 138: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	57,  // 139: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	35,  // 140: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	37,  // 141: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	39,  // 142: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	45,  // 143: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	47,  // 144: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 145: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 146: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 147: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 148: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	17,  // 149: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	22,  // 150: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 151: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	79,  // 152: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	82,  // 153: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	65,  // 154: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	61,  // 155: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	106, // 156: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
-	89,  // 157: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	92,  // 158: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	96,  // 159: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	98,  // 160: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	101, // 161: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	94,  // 162: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
-	14,  // 163: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	128, // [128:164] is the sub-list for method output_type
-	92,  // [92:128] is the sub-list for method input_type
+	139, // 96: kvasir.admin.v1.ControlService.ConvertNamespace:input_type -> kvasir.admin.v1.ConvertNamespaceRequest
+	140, // 97: kvasir.admin.v1.ControlService.ChangeStandby:input_type -> kvasir.admin.v1.ChangeStandbyRequest
+	141, // 98: kvasir.admin.v1.ControlService.GetStandby:input_type -> kvasir.admin.v1.GetStandbyRequest
+	103, // 99: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
+	32,  // 100: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
+	48,  // 101: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
+	83,  // 102: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
+	50,  // 103: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
+	52,  // 104: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
+	54,  // 105: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
+	56,  // 106: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
+	34,  // 107: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
+	36,  // 108: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
+	38,  // 109: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
+	44,  // 110: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
+	46,  // 111: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
+	5,   // 112: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
+	7,   // 113: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
+	9,   // 114: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
+	11,  // 115: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
+	16,  // 116: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
+	18,  // 117: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
+	3,   // 118: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
+	68,  // 119: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
+	80,  // 120: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
+	64,  // 121: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
+	60,  // 122: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
+	105, // 123: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
+	88,  // 124: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
+	91,  // 125: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
+	95,  // 126: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	97,  // 127: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	100, // 128: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	93,  // 129: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
+	13,  // 130: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	24,  // 131: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	27,  // 132: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	29,  // 133: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	31,  // 134: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	142, // 135: kvasir.admin.v1.ControlService.ConvertNamespace:output_type -> kvasir.admin.v1.ConvertNamespaceResponse
+	143, // 136: kvasir.admin.v1.ControlService.ChangeStandby:output_type -> kvasir.admin.v1.ChangeStandbyResponse
+	144, // 137: kvasir.admin.v1.ControlService.GetStandby:output_type -> kvasir.admin.v1.GetStandbyResponse
+	104, // 138: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
+	33,  // 139: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	49,  // 140: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	87,  // 141: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	51,  // 142: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	53,  // 143: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	55,  // 144: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	57,  // 145: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	35,  // 146: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	37,  // 147: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	39,  // 148: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	45,  // 149: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	47,  // 150: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 151: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 152: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 153: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 154: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	17,  // 155: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	22,  // 156: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 157: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	79,  // 158: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	82,  // 159: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	65,  // 160: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	61,  // 161: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	106, // 162: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
+	89,  // 163: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	92,  // 164: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	96,  // 165: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	98,  // 166: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	101, // 167: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	94,  // 168: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
+	14,  // 169: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	131, // [131:170] is the sub-list for method output_type
+	92,  // [92:131] is the sub-list for method input_type
 	92,  // [92:92] is the sub-list for extension type_name
 	92,  // [92:92] is the sub-list for extension extendee
 	0,   // [0:92] is the sub-list for field type_name
@@ -8655,6 +8689,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 	if File_kvasir_admin_v1_admin_proto != nil {
 		return
 	}
+	file_kvasir_admin_v1_cutover_proto_init()
 	file_kvasir_admin_v1_usage_proto_init()
 	file_kvasir_admin_v1_backup_proto_init()
 	file_kvasir_admin_v1_position_proto_init()
@@ -8672,6 +8707,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 		(*AccessEdit_PasswordHash)(nil),
 		(*AccessEdit_RevokeCertificate)(nil),
 		(*AccessEdit_AcceptCertificate)(nil),
+		(*AccessEdit_Home)(nil),
 	}
 	file_kvasir_admin_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
 	file_kvasir_admin_v1_admin_proto_msgTypes[94].OneofWrappers = []any{

@@ -23,6 +23,9 @@ const (
 	ControlService_CreateNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/CreateNamespace"
 	ControlService_UpdateNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/UpdateNamespace"
 	ControlService_DropNamespace_FullMethodName    = "/kvasir.admin.v1.ControlService/DropNamespace"
+	ControlService_ConvertNamespace_FullMethodName = "/kvasir.admin.v1.ControlService/ConvertNamespace"
+	ControlService_ChangeStandby_FullMethodName    = "/kvasir.admin.v1.ControlService/ChangeStandby"
+	ControlService_GetStandby_FullMethodName       = "/kvasir.admin.v1.ControlService/GetStandby"
 	ControlService_ChangeLinks_FullMethodName      = "/kvasir.admin.v1.ControlService/ChangeLinks"
 	ControlService_RenameNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/RenameNamespace"
 	ControlService_ListChanges_FullMethodName      = "/kvasir.admin.v1.ControlService/ListChanges"
@@ -63,6 +66,12 @@ type ControlServiceClient interface {
 	CreateNamespace(ctx context.Context, in *CreateNamespaceRequest, opts ...grpc.CallOption) (*CreateNamespaceResponse, error)
 	UpdateNamespace(ctx context.Context, in *UpdateNamespaceRequest, opts ...grpc.CallOption) (*UpdateNamespaceResponse, error)
 	DropNamespace(ctx context.Context, in *DropNamespaceRequest, opts ...grpc.CallOption) (*DropNamespaceResponse, error)
+	// ConvertNamespace starts an operation that gives a namespace another kind while it serves.
+	ConvertNamespace(ctx context.Context, in *ConvertNamespaceRequest, opts ...grpc.CallOption) (*ConvertNamespaceResponse, error)
+	// ChangeStandby changes this cluster's end of a pair of a primary and a standby.
+	ChangeStandby(ctx context.Context, in *ChangeStandbyRequest, opts ...grpc.CallOption) (*ChangeStandbyResponse, error)
+	// GetStandby describes this cluster's end of a pair. The other cluster calls it, too.
+	GetStandby(ctx context.Context, in *GetStandbyRequest, opts ...grpc.CallOption) (*GetStandbyResponse, error)
 	// ChangeLinks changes this cluster's ends of links with other clusters: all of them or none.
 	ChangeLinks(ctx context.Context, in *ChangeLinksRequest, opts ...grpc.CallOption) (*ChangeLinksResponse, error)
 	// RenameNamespace gives a namespace another name. If one has that name, the two change places.
@@ -146,6 +155,36 @@ func (c *controlServiceClient) DropNamespace(ctx context.Context, in *DropNamesp
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DropNamespaceResponse)
 	err := c.cc.Invoke(ctx, ControlService_DropNamespace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlServiceClient) ConvertNamespace(ctx context.Context, in *ConvertNamespaceRequest, opts ...grpc.CallOption) (*ConvertNamespaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConvertNamespaceResponse)
+	err := c.cc.Invoke(ctx, ControlService_ConvertNamespace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlServiceClient) ChangeStandby(ctx context.Context, in *ChangeStandbyRequest, opts ...grpc.CallOption) (*ChangeStandbyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeStandbyResponse)
+	err := c.cc.Invoke(ctx, ControlService_ChangeStandby_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlServiceClient) GetStandby(ctx context.Context, in *GetStandbyRequest, opts ...grpc.CallOption) (*GetStandbyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetStandbyResponse)
+	err := c.cc.Invoke(ctx, ControlService_GetStandby_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -370,6 +409,12 @@ type ControlServiceServer interface {
 	CreateNamespace(context.Context, *CreateNamespaceRequest) (*CreateNamespaceResponse, error)
 	UpdateNamespace(context.Context, *UpdateNamespaceRequest) (*UpdateNamespaceResponse, error)
 	DropNamespace(context.Context, *DropNamespaceRequest) (*DropNamespaceResponse, error)
+	// ConvertNamespace starts an operation that gives a namespace another kind while it serves.
+	ConvertNamespace(context.Context, *ConvertNamespaceRequest) (*ConvertNamespaceResponse, error)
+	// ChangeStandby changes this cluster's end of a pair of a primary and a standby.
+	ChangeStandby(context.Context, *ChangeStandbyRequest) (*ChangeStandbyResponse, error)
+	// GetStandby describes this cluster's end of a pair. The other cluster calls it, too.
+	GetStandby(context.Context, *GetStandbyRequest) (*GetStandbyResponse, error)
 	// ChangeLinks changes this cluster's ends of links with other clusters: all of them or none.
 	ChangeLinks(context.Context, *ChangeLinksRequest) (*ChangeLinksResponse, error)
 	// RenameNamespace gives a namespace another name. If one has that name, the two change places.
@@ -430,6 +475,15 @@ func (UnimplementedControlServiceServer) UpdateNamespace(context.Context, *Updat
 }
 func (UnimplementedControlServiceServer) DropNamespace(context.Context, *DropNamespaceRequest) (*DropNamespaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DropNamespace not implemented")
+}
+func (UnimplementedControlServiceServer) ConvertNamespace(context.Context, *ConvertNamespaceRequest) (*ConvertNamespaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConvertNamespace not implemented")
+}
+func (UnimplementedControlServiceServer) ChangeStandby(context.Context, *ChangeStandbyRequest) (*ChangeStandbyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ChangeStandby not implemented")
+}
+func (UnimplementedControlServiceServer) GetStandby(context.Context, *GetStandbyRequest) (*GetStandbyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetStandby not implemented")
 }
 func (UnimplementedControlServiceServer) ChangeLinks(context.Context, *ChangeLinksRequest) (*ChangeLinksResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ChangeLinks not implemented")
@@ -580,6 +634,60 @@ func _ControlService_DropNamespace_Handler(srv interface{}, ctx context.Context,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ControlServiceServer).DropNamespace(ctx, req.(*DropNamespaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ControlService_ConvertNamespace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConvertNamespaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServiceServer).ConvertNamespace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlService_ConvertNamespace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServiceServer).ConvertNamespace(ctx, req.(*ConvertNamespaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ControlService_ChangeStandby_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChangeStandbyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServiceServer).ChangeStandby(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlService_ChangeStandby_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServiceServer).ChangeStandby(ctx, req.(*ChangeStandbyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ControlService_GetStandby_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetStandbyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServiceServer).GetStandby(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlService_GetStandby_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServiceServer).GetStandby(ctx, req.(*GetStandbyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -966,6 +1074,18 @@ var ControlService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DropNamespace",
 			Handler:    _ControlService_DropNamespace_Handler,
+		},
+		{
+			MethodName: "ConvertNamespace",
+			Handler:    _ControlService_ConvertNamespace_Handler,
+		},
+		{
+			MethodName: "ChangeStandby",
+			Handler:    _ControlService_ChangeStandby_Handler,
+		},
+		{
+			MethodName: "GetStandby",
+			Handler:    _ControlService_GetStandby_Handler,
 		},
 		{
 			MethodName: "ChangeLinks",

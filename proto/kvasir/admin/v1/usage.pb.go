@@ -779,6 +779,190 @@ func (x *NamespaceTotal) GetCutoff() uint64 {
 	return 0
 }
 
+type SampleCrossingsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Partition     string                 `protobuf:"bytes,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	DurationMs    uint32                 `protobuf:"varint,3,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SampleCrossingsRequest) Reset() {
+	*x = SampleCrossingsRequest{}
+	mi := &file_kvasir_admin_v1_usage_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SampleCrossingsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SampleCrossingsRequest) ProtoMessage() {}
+
+func (x *SampleCrossingsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_usage_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SampleCrossingsRequest.ProtoReflect.Descriptor instead.
+func (*SampleCrossingsRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_usage_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *SampleCrossingsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *SampleCrossingsRequest) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+func (x *SampleCrossingsRequest) GetDurationMs() uint32 {
+	if x != nil {
+		return x.DurationMs
+	}
+	return 0
+}
+
+type SampleCrossingsResponse struct {
+	state     protoimpl.MessageState              `protogen:"open.v1"`
+	Crossings []*SampleCrossingsResponse_Crossing `protobuf:"bytes,1,rep,name=crossings,proto3" json:"crossings,omitempty"`
+	// How many programs were observed.
+	Observed      uint64 `protobuf:"varint,2,opt,name=observed,proto3" json:"observed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SampleCrossingsResponse) Reset() {
+	*x = SampleCrossingsResponse{}
+	mi := &file_kvasir_admin_v1_usage_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SampleCrossingsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SampleCrossingsResponse) ProtoMessage() {}
+
+func (x *SampleCrossingsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_usage_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SampleCrossingsResponse.ProtoReflect.Descriptor instead.
+func (*SampleCrossingsResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_usage_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *SampleCrossingsResponse) GetCrossings() []*SampleCrossingsResponse_Crossing {
+	if x != nil {
+		return x.Crossings
+	}
+	return nil
+}
+
+func (x *SampleCrossingsResponse) GetObserved() uint64 {
+	if x != nil {
+		return x.Observed
+	}
+	return 0
+}
+
+type SampleCrossingsResponse_Crossing struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the command, or those within MULTI. A script has the beginning of its hash.
+	Command string `protobuf:"bytes,1,opt,name=command,proto3" json:"command,omitempty"`
+	// Why it would fail. Empty: it would run as a transaction over partitions.
+	Failure string `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
+	Count   uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// Two keys of an example.
+	Keys          [][]byte `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SampleCrossingsResponse_Crossing) Reset() {
+	*x = SampleCrossingsResponse_Crossing{}
+	mi := &file_kvasir_admin_v1_usage_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SampleCrossingsResponse_Crossing) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SampleCrossingsResponse_Crossing) ProtoMessage() {}
+
+func (x *SampleCrossingsResponse_Crossing) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_usage_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SampleCrossingsResponse_Crossing.ProtoReflect.Descriptor instead.
+func (*SampleCrossingsResponse_Crossing) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_usage_proto_rawDescGZIP(), []int{12, 0}
+}
+
+func (x *SampleCrossingsResponse_Crossing) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
+func (x *SampleCrossingsResponse_Crossing) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *SampleCrossingsResponse_Crossing) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *SampleCrossingsResponse_Crossing) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
 var File_kvasir_admin_v1_usage_proto protoreflect.FileDescriptor
 
 const file_kvasir_admin_v1_usage_proto_rawDesc = "" +
@@ -853,10 +1037,24 @@ const file_kvasir_admin_v1_usage_proto_rawDesc = "" +
 	"\x0eNamespaceTotal\x12!\n" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x16\n" +
-	"\x06cutoff\x18\x03 \x01(\x06R\x06cutoff2\xe4\x01\n" +
+	"\x06cutoff\x18\x03 \x01(\x06R\x06cutoff\"u\n" +
+	"\x16SampleCrossingsRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\tR\tpartition\x12\x1f\n" +
+	"\vduration_ms\x18\x03 \x01(\rR\n" +
+	"durationMs\"\xf0\x01\n" +
+	"\x17SampleCrossingsResponse\x12O\n" +
+	"\tcrossings\x18\x01 \x03(\v21.kvasir.admin.v1.SampleCrossingsResponse.CrossingR\tcrossings\x12\x1a\n" +
+	"\bobserved\x18\x02 \x01(\x04R\bobserved\x1ah\n" +
+	"\bCrossing\x12\x18\n" +
+	"\acommand\x18\x01 \x01(\tR\acommand\x12\x18\n" +
+	"\afailure\x18\x02 \x01(\tR\afailure\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\x12\x12\n" +
+	"\x04keys\x18\x04 \x03(\fR\x04keys2\xcf\x02\n" +
 	"\fUsageService\x12i\n" +
 	"\x0fGetNamespaceUse\x12'.kvasir.admin.v1.GetNamespaceUseRequest\x1a(.kvasir.admin.v1.GetNamespaceUseResponse\"\x03\x90\x02\x01\x12i\n" +
-	"\x0fGetSlowRequests\x12'.kvasir.admin.v1.GetSlowRequestsRequest\x1a(.kvasir.admin.v1.GetSlowRequestsResponse\"\x03\x90\x02\x012n\n" +
+	"\x0fGetSlowRequests\x12'.kvasir.admin.v1.GetSlowRequestsRequest\x1a(.kvasir.admin.v1.GetSlowRequestsResponse\"\x03\x90\x02\x01\x12i\n" +
+	"\x0fSampleCrossings\x12'.kvasir.admin.v1.SampleCrossingsRequest\x1a(.kvasir.admin.v1.SampleCrossingsResponse\"\x03\x90\x02\x012n\n" +
 	"\fQuotaService\x12^\n" +
 	"\rExchangeSizes\x12%.kvasir.admin.v1.ExchangeSizesRequest\x1a&.kvasir.admin.v1.ExchangeSizesResponseB:Z8github.com/kvasirdb/kvasir/proto/kvasir/admin/v1;adminv1b\x06proto3"
 
@@ -872,41 +1070,47 @@ func file_kvasir_admin_v1_usage_proto_rawDescGZIP() []byte {
 	return file_kvasir_admin_v1_usage_proto_rawDescData
 }
 
-var file_kvasir_admin_v1_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_kvasir_admin_v1_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_kvasir_admin_v1_usage_proto_goTypes = []any{
-	(*GetNamespaceUseRequest)(nil),  // 0: kvasir.admin.v1.GetNamespaceUseRequest
-	(*GetNamespaceUseResponse)(nil), // 1: kvasir.admin.v1.GetNamespaceUseResponse
-	(*NamespaceUse)(nil),            // 2: kvasir.admin.v1.NamespaceUse
-	(*GetSlowRequestsRequest)(nil),  // 3: kvasir.admin.v1.GetSlowRequestsRequest
-	(*GetSlowRequestsResponse)(nil), // 4: kvasir.admin.v1.GetSlowRequestsResponse
-	(*SlowRequest)(nil),             // 5: kvasir.admin.v1.SlowRequest
-	(*ExchangeSizesRequest)(nil),    // 6: kvasir.admin.v1.ExchangeSizesRequest
-	(*NamespaceSizes)(nil),          // 7: kvasir.admin.v1.NamespaceSizes
-	(*AgeBucket)(nil),               // 8: kvasir.admin.v1.AgeBucket
-	(*ExchangeSizesResponse)(nil),   // 9: kvasir.admin.v1.ExchangeSizesResponse
-	(*NamespaceTotal)(nil),          // 10: kvasir.admin.v1.NamespaceTotal
-	nil,                             // 11: kvasir.admin.v1.SlowRequest.SpentUsEntry
-	nil,                             // 12: kvasir.admin.v1.NamespaceSizes.VnodesEntry
+	(*GetNamespaceUseRequest)(nil),           // 0: kvasir.admin.v1.GetNamespaceUseRequest
+	(*GetNamespaceUseResponse)(nil),          // 1: kvasir.admin.v1.GetNamespaceUseResponse
+	(*NamespaceUse)(nil),                     // 2: kvasir.admin.v1.NamespaceUse
+	(*GetSlowRequestsRequest)(nil),           // 3: kvasir.admin.v1.GetSlowRequestsRequest
+	(*GetSlowRequestsResponse)(nil),          // 4: kvasir.admin.v1.GetSlowRequestsResponse
+	(*SlowRequest)(nil),                      // 5: kvasir.admin.v1.SlowRequest
+	(*ExchangeSizesRequest)(nil),             // 6: kvasir.admin.v1.ExchangeSizesRequest
+	(*NamespaceSizes)(nil),                   // 7: kvasir.admin.v1.NamespaceSizes
+	(*AgeBucket)(nil),                        // 8: kvasir.admin.v1.AgeBucket
+	(*ExchangeSizesResponse)(nil),            // 9: kvasir.admin.v1.ExchangeSizesResponse
+	(*NamespaceTotal)(nil),                   // 10: kvasir.admin.v1.NamespaceTotal
+	(*SampleCrossingsRequest)(nil),           // 11: kvasir.admin.v1.SampleCrossingsRequest
+	(*SampleCrossingsResponse)(nil),          // 12: kvasir.admin.v1.SampleCrossingsResponse
+	nil,                                      // 13: kvasir.admin.v1.SlowRequest.SpentUsEntry
+	nil,                                      // 14: kvasir.admin.v1.NamespaceSizes.VnodesEntry
+	(*SampleCrossingsResponse_Crossing)(nil), // 15: kvasir.admin.v1.SampleCrossingsResponse.Crossing
 }
 var file_kvasir_admin_v1_usage_proto_depIdxs = []int32{
 	2,  // 0: kvasir.admin.v1.GetNamespaceUseResponse.namespaces:type_name -> kvasir.admin.v1.NamespaceUse
 	5,  // 1: kvasir.admin.v1.GetSlowRequestsResponse.requests:type_name -> kvasir.admin.v1.SlowRequest
-	11, // 2: kvasir.admin.v1.SlowRequest.spent_us:type_name -> kvasir.admin.v1.SlowRequest.SpentUsEntry
+	13, // 2: kvasir.admin.v1.SlowRequest.spent_us:type_name -> kvasir.admin.v1.SlowRequest.SpentUsEntry
 	7,  // 3: kvasir.admin.v1.ExchangeSizesRequest.namespaces:type_name -> kvasir.admin.v1.NamespaceSizes
-	12, // 4: kvasir.admin.v1.NamespaceSizes.vnodes:type_name -> kvasir.admin.v1.NamespaceSizes.VnodesEntry
+	14, // 4: kvasir.admin.v1.NamespaceSizes.vnodes:type_name -> kvasir.admin.v1.NamespaceSizes.VnodesEntry
 	8,  // 5: kvasir.admin.v1.NamespaceSizes.ages:type_name -> kvasir.admin.v1.AgeBucket
 	10, // 6: kvasir.admin.v1.ExchangeSizesResponse.namespaces:type_name -> kvasir.admin.v1.NamespaceTotal
-	0,  // 7: kvasir.admin.v1.UsageService.GetNamespaceUse:input_type -> kvasir.admin.v1.GetNamespaceUseRequest
-	3,  // 8: kvasir.admin.v1.UsageService.GetSlowRequests:input_type -> kvasir.admin.v1.GetSlowRequestsRequest
-	6,  // 9: kvasir.admin.v1.QuotaService.ExchangeSizes:input_type -> kvasir.admin.v1.ExchangeSizesRequest
-	1,  // 10: kvasir.admin.v1.UsageService.GetNamespaceUse:output_type -> kvasir.admin.v1.GetNamespaceUseResponse
-	4,  // 11: kvasir.admin.v1.UsageService.GetSlowRequests:output_type -> kvasir.admin.v1.GetSlowRequestsResponse
-	9,  // 12: kvasir.admin.v1.QuotaService.ExchangeSizes:output_type -> kvasir.admin.v1.ExchangeSizesResponse
-	10, // [10:13] is the sub-list for method output_type
-	7,  // [7:10] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	15, // 7: kvasir.admin.v1.SampleCrossingsResponse.crossings:type_name -> kvasir.admin.v1.SampleCrossingsResponse.Crossing
+	0,  // 8: kvasir.admin.v1.UsageService.GetNamespaceUse:input_type -> kvasir.admin.v1.GetNamespaceUseRequest
+	3,  // 9: kvasir.admin.v1.UsageService.GetSlowRequests:input_type -> kvasir.admin.v1.GetSlowRequestsRequest
+	11, // 10: kvasir.admin.v1.UsageService.SampleCrossings:input_type -> kvasir.admin.v1.SampleCrossingsRequest
+	6,  // 11: kvasir.admin.v1.QuotaService.ExchangeSizes:input_type -> kvasir.admin.v1.ExchangeSizesRequest
+	1,  // 12: kvasir.admin.v1.UsageService.GetNamespaceUse:output_type -> kvasir.admin.v1.GetNamespaceUseResponse
+	4,  // 13: kvasir.admin.v1.UsageService.GetSlowRequests:output_type -> kvasir.admin.v1.GetSlowRequestsResponse
+	12, // 14: kvasir.admin.v1.UsageService.SampleCrossings:output_type -> kvasir.admin.v1.SampleCrossingsResponse
+	9,  // 15: kvasir.admin.v1.QuotaService.ExchangeSizes:output_type -> kvasir.admin.v1.ExchangeSizesResponse
+	12, // [12:16] is the sub-list for method output_type
+	8,  // [8:12] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_usage_proto_init() }
@@ -920,7 +1124,7 @@ func file_kvasir_admin_v1_usage_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_usage_proto_rawDesc), len(file_kvasir_admin_v1_usage_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	UsageService_GetNamespaceUse_FullMethodName = "/kvasir.admin.v1.UsageService/GetNamespaceUse"
 	UsageService_GetSlowRequests_FullMethodName = "/kvasir.admin.v1.UsageService/GetSlowRequests"
+	UsageService_SampleCrossings_FullMethodName = "/kvasir.admin.v1.UsageService/SampleCrossings"
 )
 
 // UsageServiceClient is the client API for UsageService service.
@@ -32,6 +33,9 @@ const (
 type UsageServiceClient interface {
 	GetNamespaceUse(ctx context.Context, in *GetNamespaceUseRequest, opts ...grpc.CallOption) (*GetNamespaceUseResponse, error)
 	GetSlowRequests(ctx context.Context, in *GetSlowRequestsRequest, opts ...grpc.CallOption) (*GetSlowRequestsResponse, error)
+	// SampleCrossings observes the commands of Redis that the node runs for a while, and returns those
+	// that would use several partitions under another rule.
+	SampleCrossings(ctx context.Context, in *SampleCrossingsRequest, opts ...grpc.CallOption) (*SampleCrossingsResponse, error)
 }
 
 type usageServiceClient struct {
@@ -62,6 +66,16 @@ func (c *usageServiceClient) GetSlowRequests(ctx context.Context, in *GetSlowReq
 	return out, nil
 }
 
+func (c *usageServiceClient) SampleCrossings(ctx context.Context, in *SampleCrossingsRequest, opts ...grpc.CallOption) (*SampleCrossingsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SampleCrossingsResponse)
+	err := c.cc.Invoke(ctx, UsageService_SampleCrossings_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // UsageServiceServer is the server API for UsageService service.
 // All implementations must embed UnimplementedUsageServiceServer
 // for forward compatibility.
@@ -71,6 +85,9 @@ func (c *usageServiceClient) GetSlowRequests(ctx context.Context, in *GetSlowReq
 type UsageServiceServer interface {
 	GetNamespaceUse(context.Context, *GetNamespaceUseRequest) (*GetNamespaceUseResponse, error)
 	GetSlowRequests(context.Context, *GetSlowRequestsRequest) (*GetSlowRequestsResponse, error)
+	// SampleCrossings observes the commands of Redis that the node runs for a while, and returns those
+	// that would use several partitions under another rule.
+	SampleCrossings(context.Context, *SampleCrossingsRequest) (*SampleCrossingsResponse, error)
 	mustEmbedUnimplementedUsageServiceServer()
 }
 
@@ -86,6 +103,9 @@ func (UnimplementedUsageServiceServer) GetNamespaceUse(context.Context, *GetName
 }
 func (UnimplementedUsageServiceServer) GetSlowRequests(context.Context, *GetSlowRequestsRequest) (*GetSlowRequestsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetSlowRequests not implemented")
+}
+func (UnimplementedUsageServiceServer) SampleCrossings(context.Context, *SampleCrossingsRequest) (*SampleCrossingsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SampleCrossings not implemented")
 }
 func (UnimplementedUsageServiceServer) mustEmbedUnimplementedUsageServiceServer() {}
 func (UnimplementedUsageServiceServer) testEmbeddedByValue()                      {}
@@ -144,6 +164,24 @@ func _UsageService_GetSlowRequests_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _UsageService_SampleCrossings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SampleCrossingsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(UsageServiceServer).SampleCrossings(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: UsageService_SampleCrossings_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(UsageServiceServer).SampleCrossings(ctx, req.(*SampleCrossingsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // UsageService_ServiceDesc is the grpc.ServiceDesc for UsageService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -158,6 +196,10 @@ var UsageService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetSlowRequests",
 			Handler:    _UsageService_GetSlowRequests_Handler,
+		},
+		{
+			MethodName: "SampleCrossings",
+			Handler:    _UsageService_SampleCrossings_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -67,7 +67,7 @@ func (x Provision_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Provision_Kind.Descriptor instead.
 func (Provision_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{6, 0}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{9, 0}
 }
 
 type Provision_State int32
@@ -126,7 +126,7 @@ func (x Provision_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Provision_State.Descriptor instead.
 func (Provision_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{6, 1}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{9, 1}
 }
 
 type Operation_State int32
@@ -186,7 +186,7 @@ func (x Operation_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Operation_State.Descriptor instead.
 func (Operation_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{26, 0}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{29, 0}
 }
 
 // ControlState is what the orchestrators agree on: the topology, and what only they need to know.
@@ -224,7 +224,9 @@ type ControlState struct {
 	// The newest changes of who may do what, oldest first.
 	AccessVersions []*AccessVersion `protobuf:"bytes,18,rep,name=access_versions,json=accessVersions,proto3" json:"access_versions,omitempty"`
 	// What was given up as lost, oldest first.
-	Losses        []*Loss `protobuf:"bytes,60,rep,name=losses,proto3" json:"losses,omitempty"`
+	Losses        []*Loss       `protobuf:"bytes,60,rep,name=losses,proto3" json:"losses,omitempty"`
+	Checkpoints   []*Checkpoint `protobuf:"bytes,19,rep,name=checkpoints,proto3" json:"checkpoints,omitempty"`
+	Pairs         []*Pair       `protobuf:"bytes,20,rep,name=pairs,proto3" json:"pairs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -392,6 +394,305 @@ func (x *ControlState) GetLosses() []*Loss {
 	return nil
 }
 
+func (x *ControlState) GetCheckpoints() []*Checkpoint {
+	if x != nil {
+		return x.Checkpoints
+	}
+	return nil
+}
+
+func (x *ControlState) GetPairs() []*Pair {
+	if x != nil {
+		return x.Pairs
+	}
+	return nil
+}
+
+// Checkpoint says where a copier continues.
+type Checkpoint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The identifiers of the namespaces, each in its cluster.
+	Target uint32 `protobuf:"varint,1,opt,name=target,proto3" json:"target,omitempty"`
+	Source uint32 `protobuf:"varint,2,opt,name=source,proto3" json:"source,omitempty"`
+	// The target has all changes up to a watermark of the source's feed. The token is empty before
+	// the first one.
+	Token     []byte `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
+	Watermark uint64 `protobuf:"fixed64,4,opt,name=watermark,proto3" json:"watermark,omitempty"`
+	// Where the scan of the source continues.
+	ScanToken []byte `protobuf:"bytes,5,opt,name=scan_token,json=scanToken,proto3" json:"scan_token,omitempty"`
+	// A time after the end of the scan, or 0. From there on, the target is a moment of the source at
+	// each watermark.
+	Horizon uint64 `protobuf:"fixed64,6,opt,name=horizon,proto3" json:"horizon,omitempty"`
+	// What the scan has copied.
+	Records       uint64 `protobuf:"varint,7,opt,name=records,proto3" json:"records,omitempty"`
+	Bytes         uint64 `protobuf:"varint,8,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Checkpoint) Reset() {
+	*x = Checkpoint{}
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Checkpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Checkpoint) ProtoMessage() {}
+
+func (x *Checkpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
+func (*Checkpoint) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Checkpoint) GetTarget() uint32 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetSource() uint32 {
+	if x != nil {
+		return x.Source
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetToken() []byte {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
+func (x *Checkpoint) GetWatermark() uint64 {
+	if x != nil {
+		return x.Watermark
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetScanToken() []byte {
+	if x != nil {
+		return x.ScanToken
+	}
+	return nil
+}
+
+func (x *Checkpoint) GetHorizon() uint64 {
+	if x != nil {
+		return x.Horizon
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetRecords() uint64 {
+	if x != nil {
+		return x.Records
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+// Pair is what only the orchestrators know of a namespace that has a standby, or is one.
+type Pair struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// It is the same in both clusters.
+	Id    uint64     `protobuf:"fixed64,2,opt,name=id,proto3" json:"id,omitempty"`
+	Route *PeerRoute `protobuf:"bytes,3,opt,name=route,proto3" json:"route,omitempty"`
+	// The records are kept under another name when a copy replaces them.
+	Keep bool `protobuf:"varint,4,opt,name=keep,proto3" json:"keep,omitempty"`
+	// The primary is to hand over.
+	Switching bool `protobuf:"varint,5,opt,name=switching,proto3" json:"switching,omitempty"`
+	// Why it has not, the last time.
+	SwitchFailure string `protobuf:"bytes,6,opt,name=switch_failure,json=switchFailure,proto3" json:"switch_failure,omitempty"`
+	// Up to when the namespace had all writes when its role last changed, or 0 if it has none yet.
+	Moment uint64 `protobuf:"fixed64,7,opt,name=moment,proto3" json:"moment,omitempty"`
+	// The namespace is being promoted because the primary has handed over.
+	HandedOver    bool `protobuf:"varint,8,opt,name=handed_over,json=handedOver,proto3" json:"handed_over,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pair) Reset() {
+	*x = Pair{}
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pair) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pair) ProtoMessage() {}
+
+func (x *Pair) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pair.ProtoReflect.Descriptor instead.
+func (*Pair) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Pair) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Pair) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Pair) GetRoute() *PeerRoute {
+	if x != nil {
+		return x.Route
+	}
+	return nil
+}
+
+func (x *Pair) GetKeep() bool {
+	if x != nil {
+		return x.Keep
+	}
+	return false
+}
+
+func (x *Pair) GetSwitching() bool {
+	if x != nil {
+		return x.Switching
+	}
+	return false
+}
+
+func (x *Pair) GetSwitchFailure() string {
+	if x != nil {
+		return x.SwitchFailure
+	}
+	return ""
+}
+
+func (x *Pair) GetMoment() uint64 {
+	if x != nil {
+		return x.Moment
+	}
+	return 0
+}
+
+func (x *Pair) GetHandedOver() bool {
+	if x != nil {
+		return x.HandedOver
+	}
+	return false
+}
+
+// PeerRoute says how to reach another cluster.
+type PeerRoute struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Endpoints []string               `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	// With TLS: the certificates of its authority, as PEM, and the token of a user there.
+	Authority     string `protobuf:"bytes,3,opt,name=authority,proto3" json:"authority,omitempty"`
+	Token         string `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerRoute) Reset() {
+	*x = PeerRoute{}
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerRoute) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerRoute) ProtoMessage() {}
+
+func (x *PeerRoute) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerRoute.ProtoReflect.Descriptor instead.
+func (*PeerRoute) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *PeerRoute) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *PeerRoute) GetEndpoints() []string {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
+func (x *PeerRoute) GetAuthority() string {
+	if x != nil {
+		return x.Authority
+	}
+	return ""
+}
+
+func (x *PeerRoute) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
 // Loss is what a person gave up as lost: some acknowledged writes of these vnodes may be gone.
 type Loss struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -411,7 +712,7 @@ type Loss struct {
 
 func (x *Loss) Reset() {
 	*x = Loss{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[1]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +724,7 @@ func (x *Loss) String() string {
 func (*Loss) ProtoMessage() {}
 
 func (x *Loss) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[1]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +737,7 @@ func (x *Loss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Loss.ProtoReflect.Descriptor instead.
 func (*Loss) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{1}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Loss) GetEpoch() uint64 {
@@ -496,7 +797,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[2]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +809,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[2]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +822,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{2}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Condition) GetKind() string {
@@ -559,7 +860,7 @@ type FoundHealth struct {
 
 func (x *FoundHealth) Reset() {
 	*x = FoundHealth{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[3]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -571,7 +872,7 @@ func (x *FoundHealth) String() string {
 func (*FoundHealth) ProtoMessage() {}
 
 func (x *FoundHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[3]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -584,7 +885,7 @@ func (x *FoundHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundHealth.ProtoReflect.Descriptor instead.
 func (*FoundHealth) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{3}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FoundHealth) GetIncarnation() uint64 {
@@ -629,7 +930,7 @@ type SettingsVersion struct {
 
 func (x *SettingsVersion) Reset() {
 	*x = SettingsVersion{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[4]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -641,7 +942,7 @@ func (x *SettingsVersion) String() string {
 func (*SettingsVersion) ProtoMessage() {}
 
 func (x *SettingsVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[4]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -654,7 +955,7 @@ func (x *SettingsVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsVersion.ProtoReflect.Descriptor instead.
 func (*SettingsVersion) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{4}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SettingsVersion) GetSettings() *Settings {
@@ -703,7 +1004,7 @@ type AccessVersion struct {
 
 func (x *AccessVersion) Reset() {
 	*x = AccessVersion{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[5]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -715,7 +1016,7 @@ func (x *AccessVersion) String() string {
 func (*AccessVersion) ProtoMessage() {}
 
 func (x *AccessVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[5]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -728,7 +1029,7 @@ func (x *AccessVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessVersion.ProtoReflect.Descriptor instead.
 func (*AccessVersion) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AccessVersion) GetVersion() uint64 {
@@ -801,7 +1102,7 @@ type Provision struct {
 
 func (x *Provision) Reset() {
 	*x = Provision{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[6]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -813,7 +1114,7 @@ func (x *Provision) String() string {
 func (*Provision) ProtoMessage() {}
 
 func (x *Provision) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[6]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -826,7 +1127,7 @@ func (x *Provision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Provision.ProtoReflect.Descriptor instead.
 func (*Provision) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Provision) GetId() uint64 {
@@ -925,7 +1226,7 @@ type Boot struct {
 
 func (x *Boot) Reset() {
 	*x = Boot{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[7]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1238,7 @@ func (x *Boot) String() string {
 func (*Boot) ProtoMessage() {}
 
 func (x *Boot) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[7]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1251,7 @@ func (x *Boot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Boot.ProtoReflect.Descriptor instead.
 func (*Boot) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Boot) GetIncarnation() uint64 {
@@ -997,7 +1298,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[8]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1009,7 +1310,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[8]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1022,7 +1323,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Change) GetEpoch() uint64 {
@@ -1098,7 +1399,7 @@ type ChangeFacts struct {
 
 func (x *ChangeFacts) Reset() {
 	*x = ChangeFacts{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1110,7 +1411,7 @@ func (x *ChangeFacts) String() string {
 func (*ChangeFacts) ProtoMessage() {}
 
 func (x *ChangeFacts) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1123,7 +1424,7 @@ func (x *ChangeFacts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFacts.ProtoReflect.Descriptor instead.
 func (*ChangeFacts) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ChangeFacts) GetHealthy() []uint64 {
@@ -1183,7 +1484,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1195,7 +1496,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1208,7 +1509,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Command) GetExpectEpoch() uint64 {
@@ -1270,6 +1571,8 @@ type Mutation struct {
 	//	*Mutation_SetCopies
 	//	*Mutation_HoldBack
 	//	*Mutation_SetLinks
+	//	*Mutation_SetCheckpoint
+	//	*Mutation_SetPair
 	//	*Mutation_Recover
 	//	*Mutation_AcceptLoss
 	Kind          isMutation_Kind `protobuf_oneof:"kind"`
@@ -1279,7 +1582,7 @@ type Mutation struct {
 
 func (x *Mutation) Reset() {
 	*x = Mutation{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1594,7 @@ func (x *Mutation) String() string {
 func (*Mutation) ProtoMessage() {}
 
 func (x *Mutation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1607,7 @@ func (x *Mutation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mutation.ProtoReflect.Descriptor instead.
 func (*Mutation) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Mutation) GetKind() isMutation_Kind {
@@ -1494,6 +1797,24 @@ func (x *Mutation) GetSetLinks() *SetLinks {
 	return nil
 }
 
+func (x *Mutation) GetSetCheckpoint() *Checkpoint {
+	if x != nil {
+		if x, ok := x.Kind.(*Mutation_SetCheckpoint); ok {
+			return x.SetCheckpoint
+		}
+	}
+	return nil
+}
+
+func (x *Mutation) GetSetPair() *Pair {
+	if x != nil {
+		if x, ok := x.Kind.(*Mutation_SetPair); ok {
+			return x.SetPair
+		}
+	}
+	return nil
+}
+
 func (x *Mutation) GetRecover() *Recover {
 	if x != nil {
 		if x, ok := x.Kind.(*Mutation_Recover); ok {
@@ -1596,6 +1917,14 @@ type Mutation_SetLinks struct {
 	SetLinks *SetLinks `protobuf:"bytes,20,opt,name=set_links,json=setLinks,proto3,oneof"`
 }
 
+type Mutation_SetCheckpoint struct {
+	SetCheckpoint *Checkpoint `protobuf:"bytes,21,opt,name=set_checkpoint,json=setCheckpoint,proto3,oneof"`
+}
+
+type Mutation_SetPair struct {
+	SetPair *Pair `protobuf:"bytes,22,opt,name=set_pair,json=setPair,proto3,oneof"`
+}
+
 type Mutation_Recover struct {
 	Recover *Recover `protobuf:"bytes,60,opt,name=recover,proto3,oneof"`
 }
@@ -1644,6 +1973,10 @@ func (*Mutation_HoldBack) isMutation_Kind() {}
 
 func (*Mutation_SetLinks) isMutation_Kind() {}
 
+func (*Mutation_SetCheckpoint) isMutation_Kind() {}
+
+func (*Mutation_SetPair) isMutation_Kind() {}
+
 func (*Mutation_Recover) isMutation_Kind() {}
 
 func (*Mutation_AcceptLoss) isMutation_Kind() {}
@@ -1661,7 +1994,7 @@ type Found struct {
 
 func (x *Found) Reset() {
 	*x = Found{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1673,7 +2006,7 @@ func (x *Found) String() string {
 func (*Found) ProtoMessage() {}
 
 func (x *Found) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1686,7 +2019,7 @@ func (x *Found) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Found.ProtoReflect.Descriptor instead.
 func (*Found) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Found) GetClusterId() string {
@@ -1727,7 +2060,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1739,7 +2072,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1752,7 +2085,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Recover) GetState() *ControlState {
@@ -1774,7 +2107,7 @@ type AcceptLoss struct {
 
 func (x *AcceptLoss) Reset() {
 	*x = AcceptLoss{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +2119,7 @@ func (x *AcceptLoss) String() string {
 func (*AcceptLoss) ProtoMessage() {}
 
 func (x *AcceptLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +2132,7 @@ func (x *AcceptLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptLoss.ProtoReflect.Descriptor instead.
 func (*AcceptLoss) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AcceptLoss) GetIncarnations() []uint64 {
@@ -1828,7 +2161,7 @@ type HoldBack struct {
 
 func (x *HoldBack) Reset() {
 	*x = HoldBack{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +2173,7 @@ func (x *HoldBack) String() string {
 func (*HoldBack) ProtoMessage() {}
 
 func (x *HoldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +2186,7 @@ func (x *HoldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldBack.ProtoReflect.Descriptor instead.
 func (*HoldBack) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HoldBack) GetIncarnation() uint64 {
@@ -1882,7 +2215,7 @@ type Register struct {
 
 func (x *Register) Reset() {
 	*x = Register{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1894,7 +2227,7 @@ func (x *Register) String() string {
 func (*Register) ProtoMessage() {}
 
 func (x *Register) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1907,7 +2240,7 @@ func (x *Register) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Register.ProtoReflect.Descriptor instead.
 func (*Register) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Register) GetNode() *Node {
@@ -1941,7 +2274,7 @@ type SetRing struct {
 
 func (x *SetRing) Reset() {
 	*x = SetRing{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1953,7 +2286,7 @@ func (x *SetRing) String() string {
 func (*SetRing) ProtoMessage() {}
 
 func (x *SetRing) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1966,7 +2299,7 @@ func (x *SetRing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRing.ProtoReflect.Descriptor instead.
 func (*SetRing) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetRing) GetRing() []*Vnode {
@@ -1986,7 +2319,7 @@ type SetVnodes struct {
 
 func (x *SetVnodes) Reset() {
 	*x = SetVnodes{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1998,7 +2331,7 @@ func (x *SetVnodes) String() string {
 func (*SetVnodes) ProtoMessage() {}
 
 func (x *SetVnodes) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2011,7 +2344,7 @@ func (x *SetVnodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVnodes.ProtoReflect.Descriptor instead.
 func (*SetVnodes) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetVnodes) GetVnodes() []*VnodeSlots {
@@ -2034,7 +2367,7 @@ type VnodeSlots struct {
 
 func (x *VnodeSlots) Reset() {
 	*x = VnodeSlots{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2046,7 +2379,7 @@ func (x *VnodeSlots) String() string {
 func (*VnodeSlots) ProtoMessage() {}
 
 func (x *VnodeSlots) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2059,7 +2392,7 @@ func (x *VnodeSlots) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeSlots.ProtoReflect.Descriptor instead.
 func (*VnodeSlots) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *VnodeSlots) GetVnode() uint32 {
@@ -2100,7 +2433,7 @@ type SetCopies struct {
 
 func (x *SetCopies) Reset() {
 	*x = SetCopies{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2112,7 +2445,7 @@ func (x *SetCopies) String() string {
 func (*SetCopies) ProtoMessage() {}
 
 func (x *SetCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2125,7 +2458,7 @@ func (x *SetCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCopies.ProtoReflect.Descriptor instead.
 func (*SetCopies) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetCopies) GetChanges() []*CopyChange {
@@ -2146,7 +2479,7 @@ type CopyChange struct {
 
 func (x *CopyChange) Reset() {
 	*x = CopyChange{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2158,7 +2491,7 @@ func (x *CopyChange) String() string {
 func (*CopyChange) ProtoMessage() {}
 
 func (x *CopyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2171,7 +2504,7 @@ func (x *CopyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyChange.ProtoReflect.Descriptor instead.
 func (*CopyChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CopyChange) GetVnode() uint32 {
@@ -2198,7 +2531,7 @@ type RemoveNodes struct {
 
 func (x *RemoveNodes) Reset() {
 	*x = RemoveNodes{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2543,7 @@ func (x *RemoveNodes) String() string {
 func (*RemoveNodes) ProtoMessage() {}
 
 func (x *RemoveNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2556,7 @@ func (x *RemoveNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodes.ProtoReflect.Descriptor instead.
 func (*RemoveNodes) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveNodes) GetIncarnations() []uint64 {
@@ -2244,7 +2577,7 @@ type StartOperation struct {
 
 func (x *StartOperation) Reset() {
 	*x = StartOperation{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2589,7 @@ func (x *StartOperation) String() string {
 func (*StartOperation) ProtoMessage() {}
 
 func (x *StartOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2602,7 @@ func (x *StartOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartOperation.ProtoReflect.Descriptor instead.
 func (*StartOperation) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StartOperation) GetOperation() *Operation {
@@ -2284,13 +2617,14 @@ type SteerOperation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	State         Operation_State        `protobuf:"varint,2,opt,name=state,proto3,enum=kvasir.topology.v1.Operation_State" json:"state,omitempty"`
+	Failure       string                 `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SteerOperation) Reset() {
 	*x = SteerOperation{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2636,7 @@ func (x *SteerOperation) String() string {
 func (*SteerOperation) ProtoMessage() {}
 
 func (x *SteerOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2649,7 @@ func (x *SteerOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerOperation.ProtoReflect.Descriptor instead.
 func (*SteerOperation) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SteerOperation) GetId() uint64 {
@@ -2332,6 +2666,13 @@ func (x *SteerOperation) GetState() Operation_State {
 	return Operation_STATE_UNSPECIFIED
 }
 
+func (x *SteerOperation) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
 // Move moves one slot of a vnode from one node to another.
 type Move struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2346,7 +2687,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2358,7 +2699,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2371,7 +2712,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Move) GetVnode() uint32 {
@@ -2437,13 +2778,19 @@ type Operation struct {
 	TargetReadQuorum  string `protobuf:"bytes,15,opt,name=target_read_quorum,json=targetReadQuorum,proto3" json:"target_read_quorum,omitempty"`
 	FromWriteQuorum   string `protobuf:"bytes,16,opt,name=from_write_quorum,json=fromWriteQuorum,proto3" json:"from_write_quorum,omitempty"`
 	FromReadQuorum    string `protobuf:"bytes,17,opt,name=from_read_quorum,json=fromReadQuorum,proto3" json:"from_read_quorum,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Of a conversion: the feed that the namespace gets, the one that it had, and about its size.
+	TargetFeed *Feed  `protobuf:"bytes,18,opt,name=target_feed,json=targetFeed,proto3" json:"target_feed,omitempty"`
+	FromFeed   *Feed  `protobuf:"bytes,19,opt,name=from_feed,json=fromFeed,proto3" json:"from_feed,omitempty"`
+	TotalBytes uint64 `protobuf:"varint,20,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
+	// Why it was aborted, unless somebody has asked for that.
+	Failure       string `protobuf:"bytes,21,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2455,7 +2802,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2468,7 +2815,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Operation) GetId() uint64 {
@@ -2590,6 +2937,34 @@ func (x *Operation) GetFromReadQuorum() string {
 	return ""
 }
 
+func (x *Operation) GetTargetFeed() *Feed {
+	if x != nil {
+		return x.TargetFeed
+	}
+	return nil
+}
+
+func (x *Operation) GetFromFeed() *Feed {
+	if x != nil {
+		return x.FromFeed
+	}
+	return nil
+}
+
+func (x *Operation) GetTotalBytes() uint64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+func (x *Operation) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
 // FindHealth records the health of nodes as the leader found it. Times are filled in when the
 // command is applied.
 type FindHealth struct {
@@ -2601,7 +2976,7 @@ type FindHealth struct {
 
 func (x *FindHealth) Reset() {
 	*x = FindHealth{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2613,7 +2988,7 @@ func (x *FindHealth) String() string {
 func (*FindHealth) ProtoMessage() {}
 
 func (x *FindHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,7 +3001,7 @@ func (x *FindHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindHealth.ProtoReflect.Descriptor instead.
 func (*FindHealth) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FindHealth) GetNodes() []*FoundHealth {
@@ -2647,7 +3022,7 @@ type AskProvision struct {
 
 func (x *AskProvision) Reset() {
 	*x = AskProvision{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2659,7 +3034,7 @@ func (x *AskProvision) String() string {
 func (*AskProvision) ProtoMessage() {}
 
 func (x *AskProvision) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2672,7 +3047,7 @@ func (x *AskProvision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AskProvision.ProtoReflect.Descriptor instead.
 func (*AskProvision) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AskProvision) GetProvision() *Provision {
@@ -2696,7 +3071,7 @@ type SteerProvision struct {
 
 func (x *SteerProvision) Reset() {
 	*x = SteerProvision{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[29]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2708,7 +3083,7 @@ func (x *SteerProvision) String() string {
 func (*SteerProvision) ProtoMessage() {}
 
 func (x *SteerProvision) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[29]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2721,7 +3096,7 @@ func (x *SteerProvision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerProvision.ProtoReflect.Descriptor instead.
 func (*SteerProvision) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SteerProvision) GetId() uint64 {
@@ -2770,7 +3145,7 @@ type NoteScaling struct {
 
 func (x *NoteScaling) Reset() {
 	*x = NoteScaling{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[30]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2782,7 +3157,7 @@ func (x *NoteScaling) String() string {
 func (*NoteScaling) ProtoMessage() {}
 
 func (x *NoteScaling) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[30]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2795,7 +3170,7 @@ func (x *NoteScaling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteScaling.ProtoReflect.Descriptor instead.
 func (*NoteScaling) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NoteScaling) GetUp() bool {
@@ -2816,7 +3191,7 @@ type SetCondition struct {
 
 func (x *SetCondition) Reset() {
 	*x = SetCondition{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[31]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +3203,7 @@ func (x *SetCondition) String() string {
 func (*SetCondition) ProtoMessage() {}
 
 func (x *SetCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[31]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +3216,7 @@ func (x *SetCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCondition.ProtoReflect.Descriptor instead.
 func (*SetCondition) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SetCondition) GetKind() string {
@@ -2869,7 +3244,7 @@ type SetSettings struct {
 
 func (x *SetSettings) Reset() {
 	*x = SetSettings{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[32]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2881,7 +3256,7 @@ func (x *SetSettings) String() string {
 func (*SetSettings) ProtoMessage() {}
 
 func (x *SetSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[32]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2894,7 +3269,7 @@ func (x *SetSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettings.ProtoReflect.Descriptor instead.
 func (*SetSettings) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SetSettings) GetSettings() *Settings {
@@ -2913,7 +3288,7 @@ type CreateNamespace struct {
 
 func (x *CreateNamespace) Reset() {
 	*x = CreateNamespace{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[33]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +3300,7 @@ func (x *CreateNamespace) String() string {
 func (*CreateNamespace) ProtoMessage() {}
 
 func (x *CreateNamespace) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[33]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +3313,7 @@ func (x *CreateNamespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespace.ProtoReflect.Descriptor instead.
 func (*CreateNamespace) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateNamespace) GetNamespace() *Namespace {
@@ -2957,7 +3332,7 @@ type UpdateNamespace struct {
 
 func (x *UpdateNamespace) Reset() {
 	*x = UpdateNamespace{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[34]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3344,7 @@ func (x *UpdateNamespace) String() string {
 func (*UpdateNamespace) ProtoMessage() {}
 
 func (x *UpdateNamespace) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[34]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3357,7 @@ func (x *UpdateNamespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNamespace.ProtoReflect.Descriptor instead.
 func (*UpdateNamespace) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *UpdateNamespace) GetNamespace() *Namespace {
@@ -3001,7 +3376,7 @@ type DropNamespace struct {
 
 func (x *DropNamespace) Reset() {
 	*x = DropNamespace{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[35]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3388,7 @@ func (x *DropNamespace) String() string {
 func (*DropNamespace) ProtoMessage() {}
 
 func (x *DropNamespace) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[35]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3401,7 @@ func (x *DropNamespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropNamespace.ProtoReflect.Descriptor instead.
 func (*DropNamespace) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DropNamespace) GetId() uint32 {
@@ -3045,7 +3420,7 @@ type SetOrchestrators struct {
 
 func (x *SetOrchestrators) Reset() {
 	*x = SetOrchestrators{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3432,7 @@ func (x *SetOrchestrators) String() string {
 func (*SetOrchestrators) ProtoMessage() {}
 
 func (x *SetOrchestrators) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[36]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3445,7 @@ func (x *SetOrchestrators) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetOrchestrators.ProtoReflect.Descriptor instead.
 func (*SetOrchestrators) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{36}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetOrchestrators) GetOrchestrators() []*Orchestrator {
@@ -3090,7 +3465,7 @@ type SetLinks struct {
 
 func (x *SetLinks) Reset() {
 	*x = SetLinks{}
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[37]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3102,7 +3477,7 @@ func (x *SetLinks) String() string {
 func (*SetLinks) ProtoMessage() {}
 
 func (x *SetLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_control_proto_msgTypes[37]
+	mi := &file_kvasir_topology_v1_control_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +3490,7 @@ func (x *SetLinks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLinks.ProtoReflect.Descriptor instead.
 func (*SetLinks) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{37}
+	return file_kvasir_topology_v1_control_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetLinks) GetLinks() []*Link {
@@ -3129,7 +3504,7 @@ var File_kvasir_topology_v1_control_proto protoreflect.FileDescriptor
 
 const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\n" +
-	" kvasir/topology/v1/control.proto\x12\x12kvasir.topology.v1\x1a!kvasir/topology/v1/topology.proto\"\xc4\a\n" +
+	" kvasir/topology/v1/control.proto\x12\x12kvasir.topology.v1\x1a!kvasir/topology/v1/topology.proto\"\xb6\b\n" +
 	"\fControlState\x128\n" +
 	"\btopology\x18\x01 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\x12)\n" +
 	"\x10next_incarnation\x18\x02 \x01(\x04R\x0fnextIncarnation\x12%\n" +
@@ -3158,7 +3533,36 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"scaledUpMs\x12$\n" +
 	"\x0escaled_down_ms\x18\x11 \x01(\x04R\fscaledDownMs\x12J\n" +
 	"\x0faccess_versions\x18\x12 \x03(\v2!.kvasir.topology.v1.AccessVersionR\x0eaccessVersions\x120\n" +
-	"\x06losses\x18< \x03(\v2\x18.kvasir.topology.v1.LossR\x06losses\"\x9a\x01\n" +
+	"\x06losses\x18< \x03(\v2\x18.kvasir.topology.v1.LossR\x06losses\x12@\n" +
+	"\vcheckpoints\x18\x13 \x03(\v2\x1e.kvasir.topology.v1.CheckpointR\vcheckpoints\x12.\n" +
+	"\x05pairs\x18\x14 \x03(\v2\x18.kvasir.topology.v1.PairR\x05pairs\"\xd9\x01\n" +
+	"\n" +
+	"Checkpoint\x12\x16\n" +
+	"\x06target\x18\x01 \x01(\rR\x06target\x12\x16\n" +
+	"\x06source\x18\x02 \x01(\rR\x06source\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\fR\x05token\x12\x1c\n" +
+	"\twatermark\x18\x04 \x01(\x06R\twatermark\x12\x1d\n" +
+	"\n" +
+	"scan_token\x18\x05 \x01(\fR\tscanToken\x12\x18\n" +
+	"\ahorizon\x18\x06 \x01(\x06R\ahorizon\x12\x18\n" +
+	"\arecords\x18\a \x01(\x04R\arecords\x12\x14\n" +
+	"\x05bytes\x18\b \x01(\x04R\x05bytes\"\xfb\x01\n" +
+	"\x04Pair\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x06R\x02id\x123\n" +
+	"\x05route\x18\x03 \x01(\v2\x1d.kvasir.topology.v1.PeerRouteR\x05route\x12\x12\n" +
+	"\x04keep\x18\x04 \x01(\bR\x04keep\x12\x1c\n" +
+	"\tswitching\x18\x05 \x01(\bR\tswitching\x12%\n" +
+	"\x0eswitch_failure\x18\x06 \x01(\tR\rswitchFailure\x12\x16\n" +
+	"\x06moment\x18\a \x01(\x06R\x06moment\x12\x1f\n" +
+	"\vhanded_over\x18\b \x01(\bR\n" +
+	"handedOver\"|\n" +
+	"\tPeerRoute\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1c\n" +
+	"\tendpoints\x18\x02 \x03(\tR\tendpoints\x12\x1c\n" +
+	"\tauthority\x18\x03 \x01(\tR\tauthority\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\tR\x05token\"\x9a\x01\n" +
 	"\x04Loss\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x13\n" +
 	"\x05at_ms\x18\x02 \x01(\x04R\x04atMs\x12\x19\n" +
@@ -3239,7 +3643,7 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\x06change\x18\x02 \x01(\v2\x1a.kvasir.topology.v1.ChangeR\x06change\x12:\n" +
 	"\tmutations\x18\x03 \x03(\v2\x1c.kvasir.topology.v1.MutationR\tmutations\x128\n" +
 	"\x06access\x18\x04 \x01(\v2 .kvasir.topology.v1.AccessChangeR\x06access\x12\x14\n" +
-	"\x05level\x18\x05 \x01(\rR\x05level\"\x8a\f\n" +
+	"\x05level\x18\x05 \x01(\rR\x05level\"\x8a\r\n" +
 	"\bMutation\x121\n" +
 	"\x05found\x18\x01 \x01(\v2\x19.kvasir.topology.v1.FoundH\x00R\x05found\x12:\n" +
 	"\bregister\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.RegisterH\x00R\bregister\x128\n" +
@@ -3264,7 +3668,9 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\n" +
 	"set_copies\x18\x12 \x01(\v2\x1d.kvasir.topology.v1.SetCopiesH\x00R\tsetCopies\x12;\n" +
 	"\thold_back\x18\x13 \x01(\v2\x1c.kvasir.topology.v1.HoldBackH\x00R\bholdBack\x12;\n" +
-	"\tset_links\x18\x14 \x01(\v2\x1c.kvasir.topology.v1.SetLinksH\x00R\bsetLinks\x127\n" +
+	"\tset_links\x18\x14 \x01(\v2\x1c.kvasir.topology.v1.SetLinksH\x00R\bsetLinks\x12G\n" +
+	"\x0eset_checkpoint\x18\x15 \x01(\v2\x1e.kvasir.topology.v1.CheckpointH\x00R\rsetCheckpoint\x125\n" +
+	"\bset_pair\x18\x16 \x01(\v2\x18.kvasir.topology.v1.PairH\x00R\asetPair\x127\n" +
 	"\arecover\x18< \x01(\v2\x1b.kvasir.topology.v1.RecoverH\x00R\arecover\x12A\n" +
 	"\vaccept_loss\x18= \x01(\v2\x1e.kvasir.topology.v1.AcceptLossH\x00R\n" +
 	"acceptLossB\x06\n" +
@@ -3308,16 +3714,17 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\vRemoveNodes\x12\"\n" +
 	"\fincarnations\x18\x01 \x03(\x04R\fincarnations\"M\n" +
 	"\x0eStartOperation\x12;\n" +
-	"\toperation\x18\x01 \x01(\v2\x1d.kvasir.topology.v1.OperationR\toperation\"[\n" +
+	"\toperation\x18\x01 \x01(\v2\x1d.kvasir.topology.v1.OperationR\toperation\"u\n" +
 	"\x0eSteerOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x129\n" +
-	"\x05state\x18\x02 \x01(\x0e2#.kvasir.topology.v1.Operation.StateR\x05state\"h\n" +
+	"\x05state\x18\x02 \x01(\x0e2#.kvasir.topology.v1.Operation.StateR\x05state\x12\x18\n" +
+	"\afailure\x18\x03 \x01(\tR\afailure\"h\n" +
 	"\x04Move\x12\x14\n" +
 	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\x04R\x02to\x12\x12\n" +
-	"\x04done\x18\x05 \x01(\bR\x04done\"\xcd\x05\n" +
+	"\x04done\x18\x05 \x01(\bR\x04done\"\xfa\x06\n" +
 	"\tOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
@@ -3338,7 +3745,13 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\x13target_write_quorum\x18\x0e \x01(\tR\x11targetWriteQuorum\x12,\n" +
 	"\x12target_read_quorum\x18\x0f \x01(\tR\x10targetReadQuorum\x12*\n" +
 	"\x11from_write_quorum\x18\x10 \x01(\tR\x0ffromWriteQuorum\x12(\n" +
-	"\x10from_read_quorum\x18\x11 \x01(\tR\x0efromReadQuorum\"z\n" +
+	"\x10from_read_quorum\x18\x11 \x01(\tR\x0efromReadQuorum\x129\n" +
+	"\vtarget_feed\x18\x12 \x01(\v2\x18.kvasir.topology.v1.FeedR\n" +
+	"targetFeed\x125\n" +
+	"\tfrom_feed\x18\x13 \x01(\v2\x18.kvasir.topology.v1.FeedR\bfromFeed\x12\x1f\n" +
+	"\vtotal_bytes\x18\x14 \x01(\x04R\n" +
+	"totalBytes\x12\x18\n" +
+	"\afailure\x18\x15 \x01(\tR\afailure\"z\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rSTATE_RUNNING\x10\x01\x12\x10\n" +
@@ -3389,128 +3802,139 @@ func file_kvasir_topology_v1_control_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_topology_v1_control_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_topology_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_kvasir_topology_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_kvasir_topology_v1_control_proto_goTypes = []any{
 	(Provision_Kind)(0),      // 0: kvasir.topology.v1.Provision.Kind
 	(Provision_State)(0),     // 1: kvasir.topology.v1.Provision.State
 	(Operation_State)(0),     // 2: kvasir.topology.v1.Operation.State
 	(*ControlState)(nil),     // 3: kvasir.topology.v1.ControlState
-	(*Loss)(nil),             // 4: kvasir.topology.v1.Loss
-	(*Condition)(nil),        // 5: kvasir.topology.v1.Condition
-	(*FoundHealth)(nil),      // 6: kvasir.topology.v1.FoundHealth
-	(*SettingsVersion)(nil),  // 7: kvasir.topology.v1.SettingsVersion
-	(*AccessVersion)(nil),    // 8: kvasir.topology.v1.AccessVersion
-	(*Provision)(nil),        // 9: kvasir.topology.v1.Provision
-	(*Boot)(nil),             // 10: kvasir.topology.v1.Boot
-	(*Change)(nil),           // 11: kvasir.topology.v1.Change
-	(*ChangeFacts)(nil),      // 12: kvasir.topology.v1.ChangeFacts
-	(*Command)(nil),          // 13: kvasir.topology.v1.Command
-	(*Mutation)(nil),         // 14: kvasir.topology.v1.Mutation
-	(*Found)(nil),            // 15: kvasir.topology.v1.Found
-	(*Recover)(nil),          // 16: kvasir.topology.v1.Recover
-	(*AcceptLoss)(nil),       // 17: kvasir.topology.v1.AcceptLoss
-	(*HoldBack)(nil),         // 18: kvasir.topology.v1.HoldBack
-	(*Register)(nil),         // 19: kvasir.topology.v1.Register
-	(*SetRing)(nil),          // 20: kvasir.topology.v1.SetRing
-	(*SetVnodes)(nil),        // 21: kvasir.topology.v1.SetVnodes
-	(*VnodeSlots)(nil),       // 22: kvasir.topology.v1.VnodeSlots
-	(*SetCopies)(nil),        // 23: kvasir.topology.v1.SetCopies
-	(*CopyChange)(nil),       // 24: kvasir.topology.v1.CopyChange
-	(*RemoveNodes)(nil),      // 25: kvasir.topology.v1.RemoveNodes
-	(*StartOperation)(nil),   // 26: kvasir.topology.v1.StartOperation
-	(*SteerOperation)(nil),   // 27: kvasir.topology.v1.SteerOperation
-	(*Move)(nil),             // 28: kvasir.topology.v1.Move
-	(*Operation)(nil),        // 29: kvasir.topology.v1.Operation
-	(*FindHealth)(nil),       // 30: kvasir.topology.v1.FindHealth
-	(*AskProvision)(nil),     // 31: kvasir.topology.v1.AskProvision
-	(*SteerProvision)(nil),   // 32: kvasir.topology.v1.SteerProvision
-	(*NoteScaling)(nil),      // 33: kvasir.topology.v1.NoteScaling
-	(*SetCondition)(nil),     // 34: kvasir.topology.v1.SetCondition
-	(*SetSettings)(nil),      // 35: kvasir.topology.v1.SetSettings
-	(*CreateNamespace)(nil),  // 36: kvasir.topology.v1.CreateNamespace
-	(*UpdateNamespace)(nil),  // 37: kvasir.topology.v1.UpdateNamespace
-	(*DropNamespace)(nil),    // 38: kvasir.topology.v1.DropNamespace
-	(*SetOrchestrators)(nil), // 39: kvasir.topology.v1.SetOrchestrators
-	(*SetLinks)(nil),         // 40: kvasir.topology.v1.SetLinks
-	(*Topology)(nil),         // 41: kvasir.topology.v1.Topology
-	(NodeHealth_State)(0),    // 42: kvasir.topology.v1.NodeHealth.State
-	(*Settings)(nil),         // 43: kvasir.topology.v1.Settings
-	(*AccessChange)(nil),     // 44: kvasir.topology.v1.AccessChange
-	(*Node)(nil),             // 45: kvasir.topology.v1.Node
-	(*Vnode)(nil),            // 46: kvasir.topology.v1.Vnode
-	(*Slot)(nil),             // 47: kvasir.topology.v1.Slot
-	(*Copy)(nil),             // 48: kvasir.topology.v1.Copy
-	(*Namespace)(nil),        // 49: kvasir.topology.v1.Namespace
-	(*Orchestrator)(nil),     // 50: kvasir.topology.v1.Orchestrator
-	(*Link)(nil),             // 51: kvasir.topology.v1.Link
+	(*Checkpoint)(nil),       // 4: kvasir.topology.v1.Checkpoint
+	(*Pair)(nil),             // 5: kvasir.topology.v1.Pair
+	(*PeerRoute)(nil),        // 6: kvasir.topology.v1.PeerRoute
+	(*Loss)(nil),             // 7: kvasir.topology.v1.Loss
+	(*Condition)(nil),        // 8: kvasir.topology.v1.Condition
+	(*FoundHealth)(nil),      // 9: kvasir.topology.v1.FoundHealth
+	(*SettingsVersion)(nil),  // 10: kvasir.topology.v1.SettingsVersion
+	(*AccessVersion)(nil),    // 11: kvasir.topology.v1.AccessVersion
+	(*Provision)(nil),        // 12: kvasir.topology.v1.Provision
+	(*Boot)(nil),             // 13: kvasir.topology.v1.Boot
+	(*Change)(nil),           // 14: kvasir.topology.v1.Change
+	(*ChangeFacts)(nil),      // 15: kvasir.topology.v1.ChangeFacts
+	(*Command)(nil),          // 16: kvasir.topology.v1.Command
+	(*Mutation)(nil),         // 17: kvasir.topology.v1.Mutation
+	(*Found)(nil),            // 18: kvasir.topology.v1.Found
+	(*Recover)(nil),          // 19: kvasir.topology.v1.Recover
+	(*AcceptLoss)(nil),       // 20: kvasir.topology.v1.AcceptLoss
+	(*HoldBack)(nil),         // 21: kvasir.topology.v1.HoldBack
+	(*Register)(nil),         // 22: kvasir.topology.v1.Register
+	(*SetRing)(nil),          // 23: kvasir.topology.v1.SetRing
+	(*SetVnodes)(nil),        // 24: kvasir.topology.v1.SetVnodes
+	(*VnodeSlots)(nil),       // 25: kvasir.topology.v1.VnodeSlots
+	(*SetCopies)(nil),        // 26: kvasir.topology.v1.SetCopies
+	(*CopyChange)(nil),       // 27: kvasir.topology.v1.CopyChange
+	(*RemoveNodes)(nil),      // 28: kvasir.topology.v1.RemoveNodes
+	(*StartOperation)(nil),   // 29: kvasir.topology.v1.StartOperation
+	(*SteerOperation)(nil),   // 30: kvasir.topology.v1.SteerOperation
+	(*Move)(nil),             // 31: kvasir.topology.v1.Move
+	(*Operation)(nil),        // 32: kvasir.topology.v1.Operation
+	(*FindHealth)(nil),       // 33: kvasir.topology.v1.FindHealth
+	(*AskProvision)(nil),     // 34: kvasir.topology.v1.AskProvision
+	(*SteerProvision)(nil),   // 35: kvasir.topology.v1.SteerProvision
+	(*NoteScaling)(nil),      // 36: kvasir.topology.v1.NoteScaling
+	(*SetCondition)(nil),     // 37: kvasir.topology.v1.SetCondition
+	(*SetSettings)(nil),      // 38: kvasir.topology.v1.SetSettings
+	(*CreateNamespace)(nil),  // 39: kvasir.topology.v1.CreateNamespace
+	(*UpdateNamespace)(nil),  // 40: kvasir.topology.v1.UpdateNamespace
+	(*DropNamespace)(nil),    // 41: kvasir.topology.v1.DropNamespace
+	(*SetOrchestrators)(nil), // 42: kvasir.topology.v1.SetOrchestrators
+	(*SetLinks)(nil),         // 43: kvasir.topology.v1.SetLinks
+	(*Topology)(nil),         // 44: kvasir.topology.v1.Topology
+	(NodeHealth_State)(0),    // 45: kvasir.topology.v1.NodeHealth.State
+	(*Settings)(nil),         // 46: kvasir.topology.v1.Settings
+	(*AccessChange)(nil),     // 47: kvasir.topology.v1.AccessChange
+	(*Node)(nil),             // 48: kvasir.topology.v1.Node
+	(*Vnode)(nil),            // 49: kvasir.topology.v1.Vnode
+	(*Slot)(nil),             // 50: kvasir.topology.v1.Slot
+	(*Copy)(nil),             // 51: kvasir.topology.v1.Copy
+	(*Feed)(nil),             // 52: kvasir.topology.v1.Feed
+	(*Namespace)(nil),        // 53: kvasir.topology.v1.Namespace
+	(*Orchestrator)(nil),     // 54: kvasir.topology.v1.Orchestrator
+	(*Link)(nil),             // 55: kvasir.topology.v1.Link
 }
 var file_kvasir_topology_v1_control_proto_depIdxs = []int32{
-	41, // 0: kvasir.topology.v1.ControlState.topology:type_name -> kvasir.topology.v1.Topology
-	10, // 1: kvasir.topology.v1.ControlState.boots:type_name -> kvasir.topology.v1.Boot
-	11, // 2: kvasir.topology.v1.ControlState.history:type_name -> kvasir.topology.v1.Change
-	29, // 3: kvasir.topology.v1.ControlState.operations:type_name -> kvasir.topology.v1.Operation
-	6,  // 4: kvasir.topology.v1.ControlState.health:type_name -> kvasir.topology.v1.FoundHealth
-	9,  // 5: kvasir.topology.v1.ControlState.provisions:type_name -> kvasir.topology.v1.Provision
-	7,  // 6: kvasir.topology.v1.ControlState.settings_versions:type_name -> kvasir.topology.v1.SettingsVersion
-	5,  // 7: kvasir.topology.v1.ControlState.conditions:type_name -> kvasir.topology.v1.Condition
-	8,  // 8: kvasir.topology.v1.ControlState.access_versions:type_name -> kvasir.topology.v1.AccessVersion
-	4,  // 9: kvasir.topology.v1.ControlState.losses:type_name -> kvasir.topology.v1.Loss
-	42, // 10: kvasir.topology.v1.FoundHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
-	43, // 11: kvasir.topology.v1.SettingsVersion.settings:type_name -> kvasir.topology.v1.Settings
-	44, // 12: kvasir.topology.v1.AccessVersion.undo:type_name -> kvasir.topology.v1.AccessChange
-	0,  // 13: kvasir.topology.v1.Provision.kind:type_name -> kvasir.topology.v1.Provision.Kind
-	1,  // 14: kvasir.topology.v1.Provision.state:type_name -> kvasir.topology.v1.Provision.State
-	12, // 15: kvasir.topology.v1.Change.facts:type_name -> kvasir.topology.v1.ChangeFacts
-	11, // 16: kvasir.topology.v1.Command.change:type_name -> kvasir.topology.v1.Change
-	14, // 17: kvasir.topology.v1.Command.mutations:type_name -> kvasir.topology.v1.Mutation
-	44, // 18: kvasir.topology.v1.Command.access:type_name -> kvasir.topology.v1.AccessChange
-	15, // 19: kvasir.topology.v1.Mutation.found:type_name -> kvasir.topology.v1.Found
-	19, // 20: kvasir.topology.v1.Mutation.register:type_name -> kvasir.topology.v1.Register
-	20, // 21: kvasir.topology.v1.Mutation.set_ring:type_name -> kvasir.topology.v1.SetRing
-	36, // 22: kvasir.topology.v1.Mutation.create_namespace:type_name -> kvasir.topology.v1.CreateNamespace
-	37, // 23: kvasir.topology.v1.Mutation.update_namespace:type_name -> kvasir.topology.v1.UpdateNamespace
-	38, // 24: kvasir.topology.v1.Mutation.drop_namespace:type_name -> kvasir.topology.v1.DropNamespace
-	39, // 25: kvasir.topology.v1.Mutation.set_orchestrators:type_name -> kvasir.topology.v1.SetOrchestrators
-	21, // 26: kvasir.topology.v1.Mutation.set_vnodes:type_name -> kvasir.topology.v1.SetVnodes
-	25, // 27: kvasir.topology.v1.Mutation.remove_nodes:type_name -> kvasir.topology.v1.RemoveNodes
-	26, // 28: kvasir.topology.v1.Mutation.start_operation:type_name -> kvasir.topology.v1.StartOperation
-	27, // 29: kvasir.topology.v1.Mutation.steer_operation:type_name -> kvasir.topology.v1.SteerOperation
-	30, // 30: kvasir.topology.v1.Mutation.find_health:type_name -> kvasir.topology.v1.FindHealth
-	31, // 31: kvasir.topology.v1.Mutation.ask_provision:type_name -> kvasir.topology.v1.AskProvision
-	32, // 32: kvasir.topology.v1.Mutation.steer_provision:type_name -> kvasir.topology.v1.SteerProvision
-	35, // 33: kvasir.topology.v1.Mutation.set_settings:type_name -> kvasir.topology.v1.SetSettings
-	34, // 34: kvasir.topology.v1.Mutation.set_condition:type_name -> kvasir.topology.v1.SetCondition
-	33, // 35: kvasir.topology.v1.Mutation.note_scaling:type_name -> kvasir.topology.v1.NoteScaling
-	23, // 36: kvasir.topology.v1.Mutation.set_copies:type_name -> kvasir.topology.v1.SetCopies
-	18, // 37: kvasir.topology.v1.Mutation.hold_back:type_name -> kvasir.topology.v1.HoldBack
-	40, // 38: kvasir.topology.v1.Mutation.set_links:type_name -> kvasir.topology.v1.SetLinks
-	16, // 39: kvasir.topology.v1.Mutation.recover:type_name -> kvasir.topology.v1.Recover
-	17, // 40: kvasir.topology.v1.Mutation.accept_loss:type_name -> kvasir.topology.v1.AcceptLoss
-	43, // 41: kvasir.topology.v1.Found.settings:type_name -> kvasir.topology.v1.Settings
-	3,  // 42: kvasir.topology.v1.Recover.state:type_name -> kvasir.topology.v1.ControlState
-	45, // 43: kvasir.topology.v1.Register.node:type_name -> kvasir.topology.v1.Node
-	46, // 44: kvasir.topology.v1.SetRing.ring:type_name -> kvasir.topology.v1.Vnode
-	22, // 45: kvasir.topology.v1.SetVnodes.vnodes:type_name -> kvasir.topology.v1.VnodeSlots
-	47, // 46: kvasir.topology.v1.VnodeSlots.slots:type_name -> kvasir.topology.v1.Slot
-	24, // 47: kvasir.topology.v1.SetCopies.changes:type_name -> kvasir.topology.v1.CopyChange
-	48, // 48: kvasir.topology.v1.CopyChange.copy:type_name -> kvasir.topology.v1.Copy
-	29, // 49: kvasir.topology.v1.StartOperation.operation:type_name -> kvasir.topology.v1.Operation
-	2,  // 50: kvasir.topology.v1.SteerOperation.state:type_name -> kvasir.topology.v1.Operation.State
-	2,  // 51: kvasir.topology.v1.Operation.state:type_name -> kvasir.topology.v1.Operation.State
-	28, // 52: kvasir.topology.v1.Operation.moves:type_name -> kvasir.topology.v1.Move
-	6,  // 53: kvasir.topology.v1.FindHealth.nodes:type_name -> kvasir.topology.v1.FoundHealth
-	9,  // 54: kvasir.topology.v1.AskProvision.provision:type_name -> kvasir.topology.v1.Provision
-	1,  // 55: kvasir.topology.v1.SteerProvision.state:type_name -> kvasir.topology.v1.Provision.State
-	43, // 56: kvasir.topology.v1.SetSettings.settings:type_name -> kvasir.topology.v1.Settings
-	49, // 57: kvasir.topology.v1.CreateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
-	49, // 58: kvasir.topology.v1.UpdateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
-	50, // 59: kvasir.topology.v1.SetOrchestrators.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	51, // 60: kvasir.topology.v1.SetLinks.links:type_name -> kvasir.topology.v1.Link
-	61, // [61:61] is the sub-list for method output_type
-	61, // [61:61] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	44, // 0: kvasir.topology.v1.ControlState.topology:type_name -> kvasir.topology.v1.Topology
+	13, // 1: kvasir.topology.v1.ControlState.boots:type_name -> kvasir.topology.v1.Boot
+	14, // 2: kvasir.topology.v1.ControlState.history:type_name -> kvasir.topology.v1.Change
+	32, // 3: kvasir.topology.v1.ControlState.operations:type_name -> kvasir.topology.v1.Operation
+	9,  // 4: kvasir.topology.v1.ControlState.health:type_name -> kvasir.topology.v1.FoundHealth
+	12, // 5: kvasir.topology.v1.ControlState.provisions:type_name -> kvasir.topology.v1.Provision
+	10, // 6: kvasir.topology.v1.ControlState.settings_versions:type_name -> kvasir.topology.v1.SettingsVersion
+	8,  // 7: kvasir.topology.v1.ControlState.conditions:type_name -> kvasir.topology.v1.Condition
+	11, // 8: kvasir.topology.v1.ControlState.access_versions:type_name -> kvasir.topology.v1.AccessVersion
+	7,  // 9: kvasir.topology.v1.ControlState.losses:type_name -> kvasir.topology.v1.Loss
+	4,  // 10: kvasir.topology.v1.ControlState.checkpoints:type_name -> kvasir.topology.v1.Checkpoint
+	5,  // 11: kvasir.topology.v1.ControlState.pairs:type_name -> kvasir.topology.v1.Pair
+	6,  // 12: kvasir.topology.v1.Pair.route:type_name -> kvasir.topology.v1.PeerRoute
+	45, // 13: kvasir.topology.v1.FoundHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
+	46, // 14: kvasir.topology.v1.SettingsVersion.settings:type_name -> kvasir.topology.v1.Settings
+	47, // 15: kvasir.topology.v1.AccessVersion.undo:type_name -> kvasir.topology.v1.AccessChange
+	0,  // 16: kvasir.topology.v1.Provision.kind:type_name -> kvasir.topology.v1.Provision.Kind
+	1,  // 17: kvasir.topology.v1.Provision.state:type_name -> kvasir.topology.v1.Provision.State
+	15, // 18: kvasir.topology.v1.Change.facts:type_name -> kvasir.topology.v1.ChangeFacts
+	14, // 19: kvasir.topology.v1.Command.change:type_name -> kvasir.topology.v1.Change
+	17, // 20: kvasir.topology.v1.Command.mutations:type_name -> kvasir.topology.v1.Mutation
+	47, // 21: kvasir.topology.v1.Command.access:type_name -> kvasir.topology.v1.AccessChange
+	18, // 22: kvasir.topology.v1.Mutation.found:type_name -> kvasir.topology.v1.Found
+	22, // 23: kvasir.topology.v1.Mutation.register:type_name -> kvasir.topology.v1.Register
+	23, // 24: kvasir.topology.v1.Mutation.set_ring:type_name -> kvasir.topology.v1.SetRing
+	39, // 25: kvasir.topology.v1.Mutation.create_namespace:type_name -> kvasir.topology.v1.CreateNamespace
+	40, // 26: kvasir.topology.v1.Mutation.update_namespace:type_name -> kvasir.topology.v1.UpdateNamespace
+	41, // 27: kvasir.topology.v1.Mutation.drop_namespace:type_name -> kvasir.topology.v1.DropNamespace
+	42, // 28: kvasir.topology.v1.Mutation.set_orchestrators:type_name -> kvasir.topology.v1.SetOrchestrators
+	24, // 29: kvasir.topology.v1.Mutation.set_vnodes:type_name -> kvasir.topology.v1.SetVnodes
+	28, // 30: kvasir.topology.v1.Mutation.remove_nodes:type_name -> kvasir.topology.v1.RemoveNodes
+	29, // 31: kvasir.topology.v1.Mutation.start_operation:type_name -> kvasir.topology.v1.StartOperation
+	30, // 32: kvasir.topology.v1.Mutation.steer_operation:type_name -> kvasir.topology.v1.SteerOperation
+	33, // 33: kvasir.topology.v1.Mutation.find_health:type_name -> kvasir.topology.v1.FindHealth
+	34, // 34: kvasir.topology.v1.Mutation.ask_provision:type_name -> kvasir.topology.v1.AskProvision
+	35, // 35: kvasir.topology.v1.Mutation.steer_provision:type_name -> kvasir.topology.v1.SteerProvision
+	38, // 36: kvasir.topology.v1.Mutation.set_settings:type_name -> kvasir.topology.v1.SetSettings
+	37, // 37: kvasir.topology.v1.Mutation.set_condition:type_name -> kvasir.topology.v1.SetCondition
+	36, // 38: kvasir.topology.v1.Mutation.note_scaling:type_name -> kvasir.topology.v1.NoteScaling
+	26, // 39: kvasir.topology.v1.Mutation.set_copies:type_name -> kvasir.topology.v1.SetCopies
+	21, // 40: kvasir.topology.v1.Mutation.hold_back:type_name -> kvasir.topology.v1.HoldBack
+	43, // 41: kvasir.topology.v1.Mutation.set_links:type_name -> kvasir.topology.v1.SetLinks
+	4,  // 42: kvasir.topology.v1.Mutation.set_checkpoint:type_name -> kvasir.topology.v1.Checkpoint
+	5,  // 43: kvasir.topology.v1.Mutation.set_pair:type_name -> kvasir.topology.v1.Pair
+	19, // 44: kvasir.topology.v1.Mutation.recover:type_name -> kvasir.topology.v1.Recover
+	20, // 45: kvasir.topology.v1.Mutation.accept_loss:type_name -> kvasir.topology.v1.AcceptLoss
+	46, // 46: kvasir.topology.v1.Found.settings:type_name -> kvasir.topology.v1.Settings
+	3,  // 47: kvasir.topology.v1.Recover.state:type_name -> kvasir.topology.v1.ControlState
+	48, // 48: kvasir.topology.v1.Register.node:type_name -> kvasir.topology.v1.Node
+	49, // 49: kvasir.topology.v1.SetRing.ring:type_name -> kvasir.topology.v1.Vnode
+	25, // 50: kvasir.topology.v1.SetVnodes.vnodes:type_name -> kvasir.topology.v1.VnodeSlots
+	50, // 51: kvasir.topology.v1.VnodeSlots.slots:type_name -> kvasir.topology.v1.Slot
+	27, // 52: kvasir.topology.v1.SetCopies.changes:type_name -> kvasir.topology.v1.CopyChange
+	51, // 53: kvasir.topology.v1.CopyChange.copy:type_name -> kvasir.topology.v1.Copy
+	32, // 54: kvasir.topology.v1.StartOperation.operation:type_name -> kvasir.topology.v1.Operation
+	2,  // 55: kvasir.topology.v1.SteerOperation.state:type_name -> kvasir.topology.v1.Operation.State
+	2,  // 56: kvasir.topology.v1.Operation.state:type_name -> kvasir.topology.v1.Operation.State
+	31, // 57: kvasir.topology.v1.Operation.moves:type_name -> kvasir.topology.v1.Move
+	52, // 58: kvasir.topology.v1.Operation.target_feed:type_name -> kvasir.topology.v1.Feed
+	52, // 59: kvasir.topology.v1.Operation.from_feed:type_name -> kvasir.topology.v1.Feed
+	9,  // 60: kvasir.topology.v1.FindHealth.nodes:type_name -> kvasir.topology.v1.FoundHealth
+	12, // 61: kvasir.topology.v1.AskProvision.provision:type_name -> kvasir.topology.v1.Provision
+	1,  // 62: kvasir.topology.v1.SteerProvision.state:type_name -> kvasir.topology.v1.Provision.State
+	46, // 63: kvasir.topology.v1.SetSettings.settings:type_name -> kvasir.topology.v1.Settings
+	53, // 64: kvasir.topology.v1.CreateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
+	53, // 65: kvasir.topology.v1.UpdateNamespace.namespace:type_name -> kvasir.topology.v1.Namespace
+	54, // 66: kvasir.topology.v1.SetOrchestrators.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	55, // 67: kvasir.topology.v1.SetLinks.links:type_name -> kvasir.topology.v1.Link
+	68, // [68:68] is the sub-list for method output_type
+	68, // [68:68] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_topology_v1_control_proto_init() }
@@ -3519,7 +3943,7 @@ func file_kvasir_topology_v1_control_proto_init() {
 		return
 	}
 	file_kvasir_topology_v1_topology_proto_init()
-	file_kvasir_topology_v1_control_proto_msgTypes[11].OneofWrappers = []any{
+	file_kvasir_topology_v1_control_proto_msgTypes[14].OneofWrappers = []any{
 		(*Mutation_Found)(nil),
 		(*Mutation_Register)(nil),
 		(*Mutation_SetRing)(nil),
@@ -3540,6 +3964,8 @@ func file_kvasir_topology_v1_control_proto_init() {
 		(*Mutation_SetCopies)(nil),
 		(*Mutation_HoldBack)(nil),
 		(*Mutation_SetLinks)(nil),
+		(*Mutation_SetCheckpoint)(nil),
+		(*Mutation_SetPair)(nil),
 		(*Mutation_Recover)(nil),
 		(*Mutation_AcceptLoss)(nil),
 	}
@@ -3549,7 +3975,7 @@ func file_kvasir_topology_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_topology_v1_control_proto_rawDesc), len(file_kvasir_topology_v1_control_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   38,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -243,6 +243,62 @@ func (ReadRepairMode) EnumDescriptor() ([]byte, []int) {
 	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{3}
 }
 
+// Cutover is a stage of a namespace that is about to be replaced.
+type Cutover int32
+
+const (
+	Cutover_CUTOVER_UNSPECIFIED Cutover = 0
+	// No write needs fewer replicas than the default quorum.
+	Cutover_CUTOVER_ANNOUNCED Cutover = 1
+	// The logs also close sooner.
+	Cutover_CUTOVER_CLOSING Cutover = 2
+	// New requests also wait.
+	Cutover_CUTOVER_HELD Cutover = 3
+)
+
+// Enum value maps for Cutover.
+var (
+	Cutover_name = map[int32]string{
+		0: "CUTOVER_UNSPECIFIED",
+		1: "CUTOVER_ANNOUNCED",
+		2: "CUTOVER_CLOSING",
+		3: "CUTOVER_HELD",
+	}
+	Cutover_value = map[string]int32{
+		"CUTOVER_UNSPECIFIED": 0,
+		"CUTOVER_ANNOUNCED":   1,
+		"CUTOVER_CLOSING":     2,
+		"CUTOVER_HELD":        3,
+	}
+)
+
+func (x Cutover) Enum() *Cutover {
+	p := new(Cutover)
+	*p = x
+	return p
+}
+
+func (x Cutover) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Cutover) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvasir_topology_v1_topology_proto_enumTypes[4].Descriptor()
+}
+
+func (Cutover) Type() protoreflect.EnumType {
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[4]
+}
+
+func (x Cutover) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Cutover.Descriptor instead.
+func (Cutover) EnumDescriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{4}
+}
+
 // AuditMode says which requests for a namespace's records the nodes note in their audit logs.
 type AuditMode int32
 
@@ -279,11 +335,11 @@ func (x AuditMode) String() string {
 }
 
 func (AuditMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[4].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[5].Descriptor()
 }
 
 func (AuditMode) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[4]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[5]
 }
 
 func (x AuditMode) Number() protoreflect.EnumNumber {
@@ -292,7 +348,7 @@ func (x AuditMode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditMode.Descriptor instead.
 func (AuditMode) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{4}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
 }
 
 type ReportingPolicy int32
@@ -335,11 +391,11 @@ func (x ReportingPolicy) String() string {
 }
 
 func (ReportingPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[5].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[6].Descriptor()
 }
 
 func (ReportingPolicy) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[5]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[6]
 }
 
 func (x ReportingPolicy) Number() protoreflect.EnumNumber {
@@ -348,7 +404,7 @@ func (x ReportingPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReportingPolicy.Descriptor instead.
 func (ReportingPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
 }
 
 // NChange says whether the number of replicas of a namespace is changing, by one, or its quorums
@@ -396,11 +452,11 @@ func (x NChange) String() string {
 }
 
 func (NChange) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[6].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[7].Descriptor()
 }
 
 func (NChange) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[6]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[7]
 }
 
 func (x NChange) Number() protoreflect.EnumNumber {
@@ -409,7 +465,7 @@ func (x NChange) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NChange.Descriptor instead.
 func (NChange) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
 }
 
 // AccessMode says whether nodes and orchestrators check who may do what.
@@ -448,11 +504,11 @@ func (x AccessMode) String() string {
 }
 
 func (AccessMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[7].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[8].Descriptor()
 }
 
 func (AccessMode) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[7]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[8]
 }
 
 func (x AccessMode) Number() protoreflect.EnumNumber {
@@ -461,7 +517,7 @@ func (x AccessMode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AccessMode.Descriptor instead.
 func (AccessMode) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
 }
 
 // Right is something that a user may be allowed to do.
@@ -512,11 +568,11 @@ func (x Right) String() string {
 }
 
 func (Right) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[8].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[9].Descriptor()
 }
 
 func (Right) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[8]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[9]
 }
 
 func (x Right) Number() protoreflect.EnumNumber {
@@ -525,7 +581,7 @@ func (x Right) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Right.Descriptor instead.
 func (Right) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
 }
 
 // JoinPolicy says who gives slots to spares. Unspecified means auto with an auto_scaling_group, and
@@ -563,11 +619,11 @@ func (x JoinPolicy) String() string {
 }
 
 func (JoinPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[9].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[10].Descriptor()
 }
 
 func (JoinPolicy) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[9]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[10]
 }
 
 func (x JoinPolicy) Number() protoreflect.EnumNumber {
@@ -576,7 +632,59 @@ func (x JoinPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JoinPolicy.Descriptor instead.
 func (JoinPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
+}
+
+type Standby_Role int32
+
+const (
+	Standby_ROLE_UNSPECIFIED Standby_Role = 0
+	Standby_ROLE_PRIMARY     Standby_Role = 1
+	Standby_ROLE_FOLLOWING   Standby_Role = 2
+	Standby_ROLE_PROMOTING   Standby_Role = 3
+)
+
+// Enum value maps for Standby_Role.
+var (
+	Standby_Role_name = map[int32]string{
+		0: "ROLE_UNSPECIFIED",
+		1: "ROLE_PRIMARY",
+		2: "ROLE_FOLLOWING",
+		3: "ROLE_PROMOTING",
+	}
+	Standby_Role_value = map[string]int32{
+		"ROLE_UNSPECIFIED": 0,
+		"ROLE_PRIMARY":     1,
+		"ROLE_FOLLOWING":   2,
+		"ROLE_PROMOTING":   3,
+	}
+)
+
+func (x Standby_Role) Enum() *Standby_Role {
+	p := new(Standby_Role)
+	*p = x
+	return p
+}
+
+func (x Standby_Role) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Standby_Role) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvasir_topology_v1_topology_proto_enumTypes[11].Descriptor()
+}
+
+func (Standby_Role) Type() protoreflect.EnumType {
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[11]
+}
+
+func (x Standby_Role) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Standby_Role.Descriptor instead.
+func (Standby_Role) EnumDescriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5, 0}
 }
 
 type Rebalance_Policy int32
@@ -613,11 +721,11 @@ func (x Rebalance_Policy) String() string {
 }
 
 func (Rebalance_Policy) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[10].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[12].Descriptor()
 }
 
 func (Rebalance_Policy) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[10]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[12]
 }
 
 func (x Rebalance_Policy) Number() protoreflect.EnumNumber {
@@ -626,7 +734,7 @@ func (x Rebalance_Policy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Rebalance_Policy.Descriptor instead.
 func (Rebalance_Policy) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{20, 0}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type NodeHealth_State int32
@@ -662,11 +770,11 @@ func (x NodeHealth_State) String() string {
 }
 
 func (NodeHealth_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[11].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[13].Descriptor()
 }
 
 func (NodeHealth_State) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[11]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[13]
 }
 
 func (x NodeHealth_State) Number() protoreflect.EnumNumber {
@@ -675,7 +783,7 @@ func (x NodeHealth_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeHealth_State.Descriptor instead.
 func (NodeHealth_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26, 0}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27, 0}
 }
 
 type Node struct {
@@ -1044,7 +1152,19 @@ type Namespace struct {
 	// The region whose replicas run the rounds while one of them is alive. Empty: any.
 	ProposerRegion string `protobuf:"bytes,26,opt,name=proposer_region,json=proposerRegion,proto3" json:"proposer_region,omitempty"`
 	// Absent if the namespace has no limits.
-	Limits        *NamespaceLimits `protobuf:"bytes,27,opt,name=limits,proto3" json:"limits,omitempty"`
+	Limits *NamespaceLimits `protobuf:"bytes,27,opt,name=limits,proto3" json:"limits,omitempty"`
+	// How far it is in handing its clients over to another namespace.
+	Cutover Cutover `protobuf:"varint,28,opt,name=cutover,proto3,enum=kvasir.topology.v1.Cutover" json:"cutover,omitempty"`
+	// The namespace whose name this one takes once it has been filled, or 0.
+	Replaces uint32 `protobuf:"varint,29,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	// The epoch in which the copier that may write it was named.
+	CopierTerm uint64 `protobuf:"fixed64,30,opt,name=copier_term,json=copierTerm,proto3" json:"copier_term,omitempty"`
+	// A timestamp above all that its predecessor has served. Earlier requests count as forgotten.
+	Floor uint64 `protobuf:"fixed64,31,opt,name=floor,proto3" json:"floor,omitempty"`
+	// The identifier of the first of its predecessors, or 0.
+	Origin uint32 `protobuf:"varint,32,opt,name=origin,proto3" json:"origin,omitempty"`
+	// Absent unless it has a standby, or is one.
+	Standby       *Standby `protobuf:"bytes,33,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1268,6 +1388,111 @@ func (x *Namespace) GetLimits() *NamespaceLimits {
 	return nil
 }
 
+func (x *Namespace) GetCutover() Cutover {
+	if x != nil {
+		return x.Cutover
+	}
+	return Cutover_CUTOVER_UNSPECIFIED
+}
+
+func (x *Namespace) GetReplaces() uint32 {
+	if x != nil {
+		return x.Replaces
+	}
+	return 0
+}
+
+func (x *Namespace) GetCopierTerm() uint64 {
+	if x != nil {
+		return x.CopierTerm
+	}
+	return 0
+}
+
+func (x *Namespace) GetFloor() uint64 {
+	if x != nil {
+		return x.Floor
+	}
+	return 0
+}
+
+func (x *Namespace) GetOrigin() uint32 {
+	if x != nil {
+		return x.Origin
+	}
+	return 0
+}
+
+func (x *Namespace) GetStandby() *Standby {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
+// Standby is the role of a namespace in a pair with one of another cluster.
+type Standby struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Role  Standby_Role           `protobuf:"varint,1,opt,name=role,proto3,enum=kvasir.topology.v1.Standby_Role" json:"role,omitempty"`
+	// What people call the other cluster.
+	Peer string `protobuf:"bytes,2,opt,name=peer,proto3" json:"peer,omitempty"`
+	// It rises by one whenever the other cluster becomes the primary.
+	Generation    uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Standby) Reset() {
+	*x = Standby{}
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Standby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Standby) ProtoMessage() {}
+
+func (x *Standby) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Standby.ProtoReflect.Descriptor instead.
+func (*Standby) Descriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Standby) GetRole() Standby_Role {
+	if x != nil {
+		return x.Role
+	}
+	return Standby_ROLE_UNSPECIFIED
+}
+
+func (x *Standby) GetPeer() string {
+	if x != nil {
+		return x.Peer
+	}
+	return ""
+}
+
+func (x *Standby) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
 // NamespaceLimits bound what a namespace may take of a cluster. 0 stands for no limit.
 type NamespaceLimits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1283,7 +1508,7 @@ type NamespaceLimits struct {
 
 func (x *NamespaceLimits) Reset() {
 	*x = NamespaceLimits{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1520,7 @@ func (x *NamespaceLimits) String() string {
 func (*NamespaceLimits) ProtoMessage() {}
 
 func (x *NamespaceLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[5]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1533,7 @@ func (x *NamespaceLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceLimits.ProtoReflect.Descriptor instead.
 func (*NamespaceLimits) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *NamespaceLimits) GetMaxBytes() uint64 {
@@ -1347,7 +1572,7 @@ type Feed struct {
 
 func (x *Feed) Reset() {
 	*x = Feed{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1584,7 @@ func (x *Feed) String() string {
 func (*Feed) ProtoMessage() {}
 
 func (x *Feed) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[6]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1597,7 @@ func (x *Feed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Feed.ProtoReflect.Descriptor instead.
 func (*Feed) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Feed) GetKeepMs() uint64 {
@@ -1417,7 +1642,7 @@ type Reporting struct {
 
 func (x *Reporting) Reset() {
 	*x = Reporting{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1429,7 +1654,7 @@ func (x *Reporting) String() string {
 func (*Reporting) ProtoMessage() {}
 
 func (x *Reporting) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[7]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1442,7 +1667,7 @@ func (x *Reporting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reporting.ProtoReflect.Descriptor instead.
 func (*Reporting) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Reporting) GetPolicy() ReportingPolicy {
@@ -1478,7 +1703,7 @@ type HealthChecks struct {
 
 func (x *HealthChecks) Reset() {
 	*x = HealthChecks{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1715,7 @@ func (x *HealthChecks) String() string {
 func (*HealthChecks) ProtoMessage() {}
 
 func (x *HealthChecks) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[8]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1728,7 @@ func (x *HealthChecks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthChecks.ProtoReflect.Descriptor instead.
 func (*HealthChecks) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HealthChecks) GetIntervalMs() uint64 {
@@ -1573,7 +1798,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1585,7 +1810,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[9]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1598,7 +1823,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Settings) GetHealthChecks() *HealthChecks {
@@ -1754,7 +1979,7 @@ type Backups struct {
 
 func (x *Backups) Reset() {
 	*x = Backups{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1766,7 +1991,7 @@ func (x *Backups) String() string {
 func (*Backups) ProtoMessage() {}
 
 func (x *Backups) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[10]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1779,7 +2004,7 @@ func (x *Backups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backups.ProtoReflect.Descriptor instead.
 func (*Backups) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Backups) GetTarget() string {
@@ -1836,7 +2061,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1848,7 +2073,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[11]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1861,7 +2086,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Grant) GetNamespace() uint32 {
@@ -1897,7 +2122,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1909,7 +2134,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[12]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1922,7 +2147,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *User) GetName() string {
@@ -1978,7 +2203,7 @@ type AccessRole struct {
 
 func (x *AccessRole) Reset() {
 	*x = AccessRole{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1990,7 +2215,7 @@ func (x *AccessRole) String() string {
 func (*AccessRole) ProtoMessage() {}
 
 func (x *AccessRole) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[13]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2003,7 +2228,7 @@ func (x *AccessRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRole.ProtoReflect.Descriptor instead.
 func (*AccessRole) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AccessRole) GetName() string {
@@ -2036,7 +2261,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2273,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[14]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2286,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Token) GetId() string {
@@ -2106,7 +2331,7 @@ type RevokedCertificate struct {
 
 func (x *RevokedCertificate) Reset() {
 	*x = RevokedCertificate{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2118,7 +2343,7 @@ func (x *RevokedCertificate) String() string {
 func (*RevokedCertificate) ProtoMessage() {}
 
 func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[15]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2131,7 +2356,7 @@ func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokedCertificate.ProtoReflect.Descriptor instead.
 func (*RevokedCertificate) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RevokedCertificate) GetFingerprint() []byte {
@@ -2171,7 +2396,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2408,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[16]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2421,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Access) GetVersion() uint64 {
@@ -2247,7 +2472,7 @@ type AccessChange struct {
 
 func (x *AccessChange) Reset() {
 	*x = AccessChange{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2259,7 +2484,7 @@ func (x *AccessChange) String() string {
 func (*AccessChange) ProtoMessage() {}
 
 func (x *AccessChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[17]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2272,7 +2497,7 @@ func (x *AccessChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessChange.ProtoReflect.Descriptor instead.
 func (*AccessChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AccessChange) GetUsers() []*User {
@@ -2333,7 +2558,7 @@ type RevokedCertificates struct {
 
 func (x *RevokedCertificates) Reset() {
 	*x = RevokedCertificates{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2570,7 @@ func (x *RevokedCertificates) String() string {
 func (*RevokedCertificates) ProtoMessage() {}
 
 func (x *RevokedCertificates) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[18]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2583,7 @@ func (x *RevokedCertificates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokedCertificates.ProtoReflect.Descriptor instead.
 func (*RevokedCertificates) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RevokedCertificates) GetCertificates() []*RevokedCertificate {
@@ -2387,7 +2612,7 @@ type AutoScalingGroup struct {
 
 func (x *AutoScalingGroup) Reset() {
 	*x = AutoScalingGroup{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2399,7 +2624,7 @@ func (x *AutoScalingGroup) String() string {
 func (*AutoScalingGroup) ProtoMessage() {}
 
 func (x *AutoScalingGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[19]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2412,7 +2637,7 @@ func (x *AutoScalingGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AutoScalingGroup.ProtoReflect.Descriptor instead.
 func (*AutoScalingGroup) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AutoScalingGroup) GetMinCapacity() uint32 {
@@ -2480,7 +2705,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2717,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[20]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2730,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Rebalance) GetPolicy() Rebalance_Policy {
@@ -2548,7 +2773,7 @@ type Orchestrator struct {
 
 func (x *Orchestrator) Reset() {
 	*x = Orchestrator{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2560,7 +2785,7 @@ func (x *Orchestrator) String() string {
 func (*Orchestrator) ProtoMessage() {}
 
 func (x *Orchestrator) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[21]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2573,7 +2798,7 @@ func (x *Orchestrator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orchestrator.ProtoReflect.Descriptor instead.
 func (*Orchestrator) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Orchestrator) GetName() string {
@@ -2638,7 +2863,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2650,7 +2875,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[22]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2663,7 +2888,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Link) GetId() uint64 {
@@ -2817,7 +3042,7 @@ type Topology struct {
 
 func (x *Topology) Reset() {
 	*x = Topology{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2829,7 +3054,7 @@ func (x *Topology) String() string {
 func (*Topology) ProtoMessage() {}
 
 func (x *Topology) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[23]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2842,7 +3067,7 @@ func (x *Topology) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Topology.ProtoReflect.Descriptor instead.
 func (*Topology) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Topology) GetClusterId() string {
@@ -2972,7 +3197,7 @@ type TopologyDelta struct {
 
 func (x *TopologyDelta) Reset() {
 	*x = TopologyDelta{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3209,7 @@ func (x *TopologyDelta) String() string {
 func (*TopologyDelta) ProtoMessage() {}
 
 func (x *TopologyDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[24]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3222,7 @@ func (x *TopologyDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopologyDelta.ProtoReflect.Descriptor instead.
 func (*TopologyDelta) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TopologyDelta) GetClusterId() string {
@@ -3094,7 +3319,7 @@ type VnodeChange struct {
 
 func (x *VnodeChange) Reset() {
 	*x = VnodeChange{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3331,7 @@ func (x *VnodeChange) String() string {
 func (*VnodeChange) ProtoMessage() {}
 
 func (x *VnodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[25]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3344,7 @@ func (x *VnodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeChange.ProtoReflect.Descriptor instead.
 func (*VnodeChange) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *VnodeChange) GetIndex() uint32 {
@@ -3151,7 +3376,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3388,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[26]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3401,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeHealth) GetIncarnation() uint64 {
@@ -3219,7 +3444,7 @@ type GetTopologyRequest struct {
 
 func (x *GetTopologyRequest) Reset() {
 	*x = GetTopologyRequest{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3231,7 +3456,7 @@ func (x *GetTopologyRequest) String() string {
 func (*GetTopologyRequest) ProtoMessage() {}
 
 func (x *GetTopologyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[27]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3244,7 +3469,7 @@ func (x *GetTopologyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopologyRequest.ProtoReflect.Descriptor instead.
 func (*GetTopologyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetTopologyRequest) GetClusterId() string {
@@ -3275,7 +3500,7 @@ type GetTopologyResponse struct {
 
 func (x *GetTopologyResponse) Reset() {
 	*x = GetTopologyResponse{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3512,7 @@ func (x *GetTopologyResponse) String() string {
 func (*GetTopologyResponse) ProtoMessage() {}
 
 func (x *GetTopologyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[28]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3525,7 @@ func (x *GetTopologyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopologyResponse.ProtoReflect.Descriptor instead.
 func (*GetTopologyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetTopologyResponse) GetTopology() *Topology {
@@ -3335,7 +3560,7 @@ type WatchTopologyRequest struct {
 
 func (x *WatchTopologyRequest) Reset() {
 	*x = WatchTopologyRequest{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3572,7 @@ func (x *WatchTopologyRequest) String() string {
 func (*WatchTopologyRequest) ProtoMessage() {}
 
 func (x *WatchTopologyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[29]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3585,7 @@ func (x *WatchTopologyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTopologyRequest.ProtoReflect.Descriptor instead.
 func (*WatchTopologyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WatchTopologyRequest) GetClusterId() string {
@@ -3395,7 +3620,7 @@ type WatchTopologyResponse struct {
 
 func (x *WatchTopologyResponse) Reset() {
 	*x = WatchTopologyResponse{}
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[30]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3407,7 +3632,7 @@ func (x *WatchTopologyResponse) String() string {
 func (*WatchTopologyResponse) ProtoMessage() {}
 
 func (x *WatchTopologyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[30]
+	mi := &file_kvasir_topology_v1_topology_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3420,7 +3645,7 @@ func (x *WatchTopologyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTopologyResponse.ProtoReflect.Descriptor instead.
 func (*WatchTopologyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WatchTopologyResponse) GetTopology() *Topology {
@@ -3481,7 +3706,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xda\a\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xb3\t\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3512,7 +3737,25 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tread_only\x18\x18 \x01(\bR\breadOnly\x12$\n" +
 	"\x0eone_round_trip\x18\x19 \x01(\bR\foneRoundTrip\x12'\n" +
 	"\x0fproposer_region\x18\x1a \x01(\tR\x0eproposerRegion\x12;\n" +
-	"\x06limits\x18\x1b \x01(\v2#.kvasir.topology.v1.NamespaceLimitsR\x06limits\"o\n" +
+	"\x06limits\x18\x1b \x01(\v2#.kvasir.topology.v1.NamespaceLimitsR\x06limits\x125\n" +
+	"\acutover\x18\x1c \x01(\x0e2\x1b.kvasir.topology.v1.CutoverR\acutover\x12\x1a\n" +
+	"\breplaces\x18\x1d \x01(\rR\breplaces\x12\x1f\n" +
+	"\vcopier_term\x18\x1e \x01(\x06R\n" +
+	"copierTerm\x12\x14\n" +
+	"\x05floor\x18\x1f \x01(\x06R\x05floor\x12\x16\n" +
+	"\x06origin\x18  \x01(\rR\x06origin\x125\n" +
+	"\astandby\x18! \x01(\v2\x1b.kvasir.topology.v1.StandbyR\astandby\"\xcb\x01\n" +
+	"\aStandby\x124\n" +
+	"\x04role\x18\x01 \x01(\x0e2 .kvasir.topology.v1.Standby.RoleR\x04role\x12\x12\n" +
+	"\x04peer\x18\x02 \x01(\tR\x04peer\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\"V\n" +
+	"\x04Role\x12\x14\n" +
+	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x10\n" +
+	"\fROLE_PRIMARY\x10\x01\x12\x12\n" +
+	"\x0eROLE_FOLLOWING\x10\x02\x12\x12\n" +
+	"\x0eROLE_PROMOTING\x10\x03\"o\n" +
 	"\x0fNamespaceLimits\x12\x1b\n" +
 	"\tmax_bytes\x18\x01 \x01(\x04R\bmaxBytes\x12\x14\n" +
 	"\x05evict\x18\x02 \x01(\bR\x05evict\x12)\n" +
@@ -3739,7 +3982,12 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x1cREAD_REPAIR_MODE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19READ_REPAIR_MODE_BLOCKING\x10\x01\x12\x1a\n" +
 	"\x16READ_REPAIR_MODE_ASYNC\x10\x02\x12\x18\n" +
-	"\x14READ_REPAIR_MODE_OFF\x10\x03*R\n" +
+	"\x14READ_REPAIR_MODE_OFF\x10\x03*`\n" +
+	"\aCutover\x12\x17\n" +
+	"\x13CUTOVER_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11CUTOVER_ANNOUNCED\x10\x01\x12\x13\n" +
+	"\x0fCUTOVER_CLOSING\x10\x02\x12\x10\n" +
+	"\fCUTOVER_HELD\x10\x03*R\n" +
 	"\tAuditMode\x12\x1a\n" +
 	"\x16AUDIT_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11AUDIT_MODE_WRITES\x10\x01\x12\x12\n" +
@@ -3789,115 +4037,121 @@ func file_kvasir_topology_v1_topology_proto_rawDescGZIP() []byte {
 	return file_kvasir_topology_v1_topology_proto_rawDescData
 }
 
-var file_kvasir_topology_v1_topology_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_kvasir_topology_v1_topology_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
+var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_kvasir_topology_v1_topology_proto_goTypes = []any{
 	(Role)(0),                     // 0: kvasir.topology.v1.Role
 	(Phase)(0),                    // 1: kvasir.topology.v1.Phase
 	(CopyState)(0),                // 2: kvasir.topology.v1.CopyState
 	(ReadRepairMode)(0),           // 3: kvasir.topology.v1.ReadRepairMode
-	(AuditMode)(0),                // 4: kvasir.topology.v1.AuditMode
-	(ReportingPolicy)(0),          // 5: kvasir.topology.v1.ReportingPolicy
-	(NChange)(0),                  // 6: kvasir.topology.v1.NChange
-	(AccessMode)(0),               // 7: kvasir.topology.v1.AccessMode
-	(Right)(0),                    // 8: kvasir.topology.v1.Right
-	(JoinPolicy)(0),               // 9: kvasir.topology.v1.JoinPolicy
-	(Rebalance_Policy)(0),         // 10: kvasir.topology.v1.Rebalance.Policy
-	(NodeHealth_State)(0),         // 11: kvasir.topology.v1.NodeHealth.State
-	(*Node)(nil),                  // 12: kvasir.topology.v1.Node
-	(*Slot)(nil),                  // 13: kvasir.topology.v1.Slot
-	(*Vnode)(nil),                 // 14: kvasir.topology.v1.Vnode
-	(*Copy)(nil),                  // 15: kvasir.topology.v1.Copy
-	(*Namespace)(nil),             // 16: kvasir.topology.v1.Namespace
-	(*NamespaceLimits)(nil),       // 17: kvasir.topology.v1.NamespaceLimits
-	(*Feed)(nil),                  // 18: kvasir.topology.v1.Feed
-	(*Reporting)(nil),             // 19: kvasir.topology.v1.Reporting
-	(*HealthChecks)(nil),          // 20: kvasir.topology.v1.HealthChecks
-	(*Settings)(nil),              // 21: kvasir.topology.v1.Settings
-	(*Backups)(nil),               // 22: kvasir.topology.v1.Backups
-	(*Grant)(nil),                 // 23: kvasir.topology.v1.Grant
-	(*User)(nil),                  // 24: kvasir.topology.v1.User
-	(*AccessRole)(nil),            // 25: kvasir.topology.v1.AccessRole
-	(*Token)(nil),                 // 26: kvasir.topology.v1.Token
-	(*RevokedCertificate)(nil),    // 27: kvasir.topology.v1.RevokedCertificate
-	(*Access)(nil),                // 28: kvasir.topology.v1.Access
-	(*AccessChange)(nil),          // 29: kvasir.topology.v1.AccessChange
-	(*RevokedCertificates)(nil),   // 30: kvasir.topology.v1.RevokedCertificates
-	(*AutoScalingGroup)(nil),      // 31: kvasir.topology.v1.AutoScalingGroup
-	(*Rebalance)(nil),             // 32: kvasir.topology.v1.Rebalance
-	(*Orchestrator)(nil),          // 33: kvasir.topology.v1.Orchestrator
-	(*Link)(nil),                  // 34: kvasir.topology.v1.Link
-	(*Topology)(nil),              // 35: kvasir.topology.v1.Topology
-	(*TopologyDelta)(nil),         // 36: kvasir.topology.v1.TopologyDelta
-	(*VnodeChange)(nil),           // 37: kvasir.topology.v1.VnodeChange
-	(*NodeHealth)(nil),            // 38: kvasir.topology.v1.NodeHealth
-	(*GetTopologyRequest)(nil),    // 39: kvasir.topology.v1.GetTopologyRequest
-	(*GetTopologyResponse)(nil),   // 40: kvasir.topology.v1.GetTopologyResponse
-	(*WatchTopologyRequest)(nil),  // 41: kvasir.topology.v1.WatchTopologyRequest
-	(*WatchTopologyResponse)(nil), // 42: kvasir.topology.v1.WatchTopologyResponse
-	nil,                           // 43: kvasir.topology.v1.Settings.ValuesEntry
+	(Cutover)(0),                  // 4: kvasir.topology.v1.Cutover
+	(AuditMode)(0),                // 5: kvasir.topology.v1.AuditMode
+	(ReportingPolicy)(0),          // 6: kvasir.topology.v1.ReportingPolicy
+	(NChange)(0),                  // 7: kvasir.topology.v1.NChange
+	(AccessMode)(0),               // 8: kvasir.topology.v1.AccessMode
+	(Right)(0),                    // 9: kvasir.topology.v1.Right
+	(JoinPolicy)(0),               // 10: kvasir.topology.v1.JoinPolicy
+	(Standby_Role)(0),             // 11: kvasir.topology.v1.Standby.Role
+	(Rebalance_Policy)(0),         // 12: kvasir.topology.v1.Rebalance.Policy
+	(NodeHealth_State)(0),         // 13: kvasir.topology.v1.NodeHealth.State
+	(*Node)(nil),                  // 14: kvasir.topology.v1.Node
+	(*Slot)(nil),                  // 15: kvasir.topology.v1.Slot
+	(*Vnode)(nil),                 // 16: kvasir.topology.v1.Vnode
+	(*Copy)(nil),                  // 17: kvasir.topology.v1.Copy
+	(*Namespace)(nil),             // 18: kvasir.topology.v1.Namespace
+	(*Standby)(nil),               // 19: kvasir.topology.v1.Standby
+	(*NamespaceLimits)(nil),       // 20: kvasir.topology.v1.NamespaceLimits
+	(*Feed)(nil),                  // 21: kvasir.topology.v1.Feed
+	(*Reporting)(nil),             // 22: kvasir.topology.v1.Reporting
+	(*HealthChecks)(nil),          // 23: kvasir.topology.v1.HealthChecks
+	(*Settings)(nil),              // 24: kvasir.topology.v1.Settings
+	(*Backups)(nil),               // 25: kvasir.topology.v1.Backups
+	(*Grant)(nil),                 // 26: kvasir.topology.v1.Grant
+	(*User)(nil),                  // 27: kvasir.topology.v1.User
+	(*AccessRole)(nil),            // 28: kvasir.topology.v1.AccessRole
+	(*Token)(nil),                 // 29: kvasir.topology.v1.Token
+	(*RevokedCertificate)(nil),    // 30: kvasir.topology.v1.RevokedCertificate
+	(*Access)(nil),                // 31: kvasir.topology.v1.Access
+	(*AccessChange)(nil),          // 32: kvasir.topology.v1.AccessChange
+	(*RevokedCertificates)(nil),   // 33: kvasir.topology.v1.RevokedCertificates
+	(*AutoScalingGroup)(nil),      // 34: kvasir.topology.v1.AutoScalingGroup
+	(*Rebalance)(nil),             // 35: kvasir.topology.v1.Rebalance
+	(*Orchestrator)(nil),          // 36: kvasir.topology.v1.Orchestrator
+	(*Link)(nil),                  // 37: kvasir.topology.v1.Link
+	(*Topology)(nil),              // 38: kvasir.topology.v1.Topology
+	(*TopologyDelta)(nil),         // 39: kvasir.topology.v1.TopologyDelta
+	(*VnodeChange)(nil),           // 40: kvasir.topology.v1.VnodeChange
+	(*NodeHealth)(nil),            // 41: kvasir.topology.v1.NodeHealth
+	(*GetTopologyRequest)(nil),    // 42: kvasir.topology.v1.GetTopologyRequest
+	(*GetTopologyResponse)(nil),   // 43: kvasir.topology.v1.GetTopologyResponse
+	(*WatchTopologyRequest)(nil),  // 44: kvasir.topology.v1.WatchTopologyRequest
+	(*WatchTopologyResponse)(nil), // 45: kvasir.topology.v1.WatchTopologyResponse
+	nil,                           // 46: kvasir.topology.v1.Settings.ValuesEntry
 }
 var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	0,  // 0: kvasir.topology.v1.Node.role:type_name -> kvasir.topology.v1.Role
 	1,  // 1: kvasir.topology.v1.Slot.phase:type_name -> kvasir.topology.v1.Phase
-	13, // 2: kvasir.topology.v1.Vnode.slots:type_name -> kvasir.topology.v1.Slot
-	15, // 3: kvasir.topology.v1.Vnode.copies:type_name -> kvasir.topology.v1.Copy
+	15, // 2: kvasir.topology.v1.Vnode.slots:type_name -> kvasir.topology.v1.Slot
+	17, // 3: kvasir.topology.v1.Vnode.copies:type_name -> kvasir.topology.v1.Copy
 	2,  // 4: kvasir.topology.v1.Copy.state:type_name -> kvasir.topology.v1.CopyState
 	3,  // 5: kvasir.topology.v1.Namespace.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
-	6,  // 6: kvasir.topology.v1.Namespace.change:type_name -> kvasir.topology.v1.NChange
-	19, // 7: kvasir.topology.v1.Namespace.reporting:type_name -> kvasir.topology.v1.Reporting
-	4,  // 8: kvasir.topology.v1.Namespace.audit:type_name -> kvasir.topology.v1.AuditMode
-	18, // 9: kvasir.topology.v1.Namespace.feed:type_name -> kvasir.topology.v1.Feed
-	17, // 10: kvasir.topology.v1.Namespace.limits:type_name -> kvasir.topology.v1.NamespaceLimits
-	5,  // 11: kvasir.topology.v1.Reporting.policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	20, // 12: kvasir.topology.v1.Settings.health_checks:type_name -> kvasir.topology.v1.HealthChecks
-	31, // 13: kvasir.topology.v1.Settings.auto_scaling_group:type_name -> kvasir.topology.v1.AutoScalingGroup
-	9,  // 14: kvasir.topology.v1.Settings.join:type_name -> kvasir.topology.v1.JoinPolicy
-	32, // 15: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
-	7,  // 16: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
-	22, // 17: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
-	43, // 18: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
-	8,  // 19: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
-	23, // 20: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
-	26, // 21: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
-	23, // 22: kvasir.topology.v1.AccessRole.grants:type_name -> kvasir.topology.v1.Grant
-	24, // 23: kvasir.topology.v1.Access.users:type_name -> kvasir.topology.v1.User
-	25, // 24: kvasir.topology.v1.Access.roles:type_name -> kvasir.topology.v1.AccessRole
-	27, // 25: kvasir.topology.v1.Access.revoked:type_name -> kvasir.topology.v1.RevokedCertificate
-	24, // 26: kvasir.topology.v1.AccessChange.users:type_name -> kvasir.topology.v1.User
-	25, // 27: kvasir.topology.v1.AccessChange.roles:type_name -> kvasir.topology.v1.AccessRole
-	30, // 28: kvasir.topology.v1.AccessChange.revoked:type_name -> kvasir.topology.v1.RevokedCertificates
-	27, // 29: kvasir.topology.v1.RevokedCertificates.certificates:type_name -> kvasir.topology.v1.RevokedCertificate
-	10, // 30: kvasir.topology.v1.Rebalance.policy:type_name -> kvasir.topology.v1.Rebalance.Policy
-	12, // 31: kvasir.topology.v1.Topology.nodes:type_name -> kvasir.topology.v1.Node
-	14, // 32: kvasir.topology.v1.Topology.ring:type_name -> kvasir.topology.v1.Vnode
-	16, // 33: kvasir.topology.v1.Topology.namespaces:type_name -> kvasir.topology.v1.Namespace
-	21, // 34: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
-	33, // 35: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	28, // 36: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
-	34, // 37: kvasir.topology.v1.Topology.links:type_name -> kvasir.topology.v1.Link
-	12, // 38: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
-	37, // 39: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
-	16, // 40: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
-	21, // 41: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
-	33, // 42: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	29, // 43: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
-	14, // 44: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
-	11, // 45: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
-	35, // 46: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	36, // 47: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	35, // 48: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	38, // 49: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
-	36, // 50: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	39, // 51: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
-	41, // 52: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
-	40, // 53: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
-	42, // 54: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
-	53, // [53:55] is the sub-list for method output_type
-	51, // [51:53] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	7,  // 6: kvasir.topology.v1.Namespace.change:type_name -> kvasir.topology.v1.NChange
+	22, // 7: kvasir.topology.v1.Namespace.reporting:type_name -> kvasir.topology.v1.Reporting
+	5,  // 8: kvasir.topology.v1.Namespace.audit:type_name -> kvasir.topology.v1.AuditMode
+	21, // 9: kvasir.topology.v1.Namespace.feed:type_name -> kvasir.topology.v1.Feed
+	20, // 10: kvasir.topology.v1.Namespace.limits:type_name -> kvasir.topology.v1.NamespaceLimits
+	4,  // 11: kvasir.topology.v1.Namespace.cutover:type_name -> kvasir.topology.v1.Cutover
+	19, // 12: kvasir.topology.v1.Namespace.standby:type_name -> kvasir.topology.v1.Standby
+	11, // 13: kvasir.topology.v1.Standby.role:type_name -> kvasir.topology.v1.Standby.Role
+	6,  // 14: kvasir.topology.v1.Reporting.policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	23, // 15: kvasir.topology.v1.Settings.health_checks:type_name -> kvasir.topology.v1.HealthChecks
+	34, // 16: kvasir.topology.v1.Settings.auto_scaling_group:type_name -> kvasir.topology.v1.AutoScalingGroup
+	10, // 17: kvasir.topology.v1.Settings.join:type_name -> kvasir.topology.v1.JoinPolicy
+	35, // 18: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
+	8,  // 19: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
+	25, // 20: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
+	46, // 21: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
+	9,  // 22: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
+	26, // 23: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
+	29, // 24: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
+	26, // 25: kvasir.topology.v1.AccessRole.grants:type_name -> kvasir.topology.v1.Grant
+	27, // 26: kvasir.topology.v1.Access.users:type_name -> kvasir.topology.v1.User
+	28, // 27: kvasir.topology.v1.Access.roles:type_name -> kvasir.topology.v1.AccessRole
+	30, // 28: kvasir.topology.v1.Access.revoked:type_name -> kvasir.topology.v1.RevokedCertificate
+	27, // 29: kvasir.topology.v1.AccessChange.users:type_name -> kvasir.topology.v1.User
+	28, // 30: kvasir.topology.v1.AccessChange.roles:type_name -> kvasir.topology.v1.AccessRole
+	33, // 31: kvasir.topology.v1.AccessChange.revoked:type_name -> kvasir.topology.v1.RevokedCertificates
+	30, // 32: kvasir.topology.v1.RevokedCertificates.certificates:type_name -> kvasir.topology.v1.RevokedCertificate
+	12, // 33: kvasir.topology.v1.Rebalance.policy:type_name -> kvasir.topology.v1.Rebalance.Policy
+	14, // 34: kvasir.topology.v1.Topology.nodes:type_name -> kvasir.topology.v1.Node
+	16, // 35: kvasir.topology.v1.Topology.ring:type_name -> kvasir.topology.v1.Vnode
+	18, // 36: kvasir.topology.v1.Topology.namespaces:type_name -> kvasir.topology.v1.Namespace
+	24, // 37: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
+	36, // 38: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	31, // 39: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
+	37, // 40: kvasir.topology.v1.Topology.links:type_name -> kvasir.topology.v1.Link
+	14, // 41: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
+	40, // 42: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
+	18, // 43: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
+	24, // 44: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
+	36, // 45: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	32, // 46: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
+	16, // 47: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
+	13, // 48: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
+	38, // 49: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	39, // 50: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	38, // 51: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	41, // 52: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
+	39, // 53: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	42, // 54: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
+	44, // 55: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
+	43, // 56: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
+	45, // 57: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
+	56, // [56:58] is the sub-list for method output_type
+	54, // [54:56] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_topology_v1_topology_proto_init() }
@@ -3910,8 +4164,8 @@ func file_kvasir_topology_v1_topology_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_topology_v1_topology_proto_rawDesc), len(file_kvasir_topology_v1_topology_proto_rawDesc)),
-			NumEnums:      12,
-			NumMessages:   32,
+			NumEnums:      14,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,42 @@
+package caspaxos
+
+import (
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+)
+
+// copyRows applies a Copy, also where clients find no room or may not write. It needs no entry in a ledger: the copier repeats its changes
+// in their order, which does no harm.
+func copyRows(c *Change, version record.Version, rows Rows) Outcome {
+	states := make([]*State, len(c.Parts))
+	for i := range c.Parts {
+		switch states[i] = rows(c.Parts[i].Key); {
+		case states[i] == nil:
+			return Outcome{Verdict: Declined}
+		case states[i].blocks(): // by a read of several keys
+			return Outcome{Verdict: Blocked, Lock: states[i].lock, LockedKey: c.Parts[i].Key}
+		}
+	}
+	for i, s := range states {
+		if before := changelog.WriteOf(s.rec); s.copy(&c.Parts[i]) {
+			s.wrote(before, version.Time)
+		}
+	}
+	return Outcome{Verdict: Applied, Version: version}
+}
+
+// copy stores a part of a Copy, and reports whether it has. Unlike a restore, it replaces the same version, whose expiry may have changed.
+// It also deletes an absent key, which a minority may have.
+func (s *State) copy(part *Change) bool {
+	if order := s.rec.Written().Compare(part.Version); order > 0 || order == 0 && mutant.On("copy-skips-expiries") {
+		return false
+	}
+	ledger := *s.rec.Ledger
+	ledger.Written = part.Version
+	if s.rec = (record.Record{Kind: record.Tombstone, Ledger: &ledger}); part.Verb == Put {
+		s.rec.Kind, s.rec.Payload, s.rec.ExpiresAt = record.Value, part.Value, part.ExpiresAt
+	}
+	s.live = s.rec.IsLive(s.at)
+	return true
+}

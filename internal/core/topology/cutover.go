@@ -1,0 +1,243 @@
+package topology
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+// This file has what the topology says of conversions and standbys. internal/control/cutover/DESIGN.md has their rules.
+
+// Cutover is a stage of a namespace that is about to be replaced. Each includes those before it. The numbers are those of the wire format.
+type Cutover uint8
+
+const (
+	NoCutover Cutover = iota
+	// Announced: no write needs fewer replicas than the default quorum, so the feed has each one that is acknowledged.
+	Announced
+	// Closing: the logs close sooner, so a copier is less far behind.
+	Closing
+	// Held: new requests wait.
+	Held
+)
+
+// StandbyRole is that of a namespace in a pair. The numbers are those of the wire format.
+type StandbyRole uint8
+
+const (
+	Unpaired StandbyRole = iota
+	Primary
+	// Following: it is the standby, which only a copier writes.
+	Following
+	// Promoting: it becomes the primary once its redo log is applied.
+	Promoting
+)
+
+// String names a role. It is empty for none.
+func (r StandbyRole) String() string {
+	return [...]string{Primary: "primary", Following: "standby", Promoting: "promoting"}[min(r, Promoting)]
+}
+
+// Standby describes this cluster's end of a pair of namespaces. The zero value is that of a namespace without one.
+type Standby struct {
+	Role StandbyRole
+	// Peer is what people call the other cluster.
+	Peer string
+	// Generation rises by one whenever the other cluster becomes the primary. So the two ends never claim the same one.
+	Generation uint64
+}
+
+// StandbyFromProto converts the end of a pair.
+func StandbyFromProto(pb *topologyv1.Standby) Standby {
+	return Standby{StandbyRole(pb.GetRole()), pb.GetPeer(), pb.GetGeneration()}
+}
+
+// Proto converts the end of a pair to its wire form, which is nil for none.
+func (s Standby) Proto() *topologyv1.Standby {
+	if s.Role == Unpaired {
+		return nil
+	}
+	return &topologyv1.Standby{Role: topologyv1.Standby_Role(s.Role), Peer: s.Peer, Generation: s.Generation}
+}
+
+// IsCopy reports whether only a copier writes the namespace.
+func (ns *Namespace) IsCopy() bool { return ns.Replaces != 0 || ns.Standby.Role >= Following }
+
+// Writable reports whether clients may write the namespace. If not, the nodes neither evict nor sweep in it.
+func (ns *Namespace) Writable() bool { return !ns.ReadOnly && !ns.IsCopy() }
+
+// Lineage identifies a namespace together with those that it has replaced. Subscriptions to channels go by it.
+func (ns *Namespace) Lineage() uint32 { return cmp.Or(ns.Origin, ns.ID) }
+
+// Replacement returns the namespace that is being filled to replace another one, or nil.
+func (t *Topology) Replacement(id uint32) *Namespace {
+	if i := slices.IndexFunc(t.Namespaces, func(ns Namespace) bool { return ns.Replaces == id }); i >= 0 && t.Level >= LevelCopier {
+		return &t.Namespaces[i]
+	}
+	return nil
+}
+
+// SendsCopy reports whether a copier may be reading a namespace.
+func (t *Topology) SendsCopy(ns *Namespace) bool {
+	return ns.Standby.Role == Primary || !ns.IsCopy() && t.Replacement(ns.ID) != nil
+}
+
+// CopierFeed is the least for how long the source of a copier keeps its changes.
+const CopierFeed = 10 * time.Minute
+
+// ForCopier returns a feed that a copier can read.
+func (f Feed) ForCopier() Feed {
+	f.Keep, f.KeysOnly = max(f.Keep, CopierFeed), false
+	return f
+}
+
+// KindText names the kind of a namespace for people.
+func (ns *Namespace) KindText() string {
+	switch {
+	case ns.HasHeads() && ns.Partition == partition.None:
+		return "redis"
+	case ns.HasHeads():
+		return "redis, by " + ns.Partition.String()
+	case ns.Conditional:
+		return "conditional"
+	case ns.Partition.Groups():
+		return "plain, by " + ns.Partition.String()
+	}
+	return "plain"
+}
+
+// ConvertCommand returns the command that makes a namespace one that can do everything.
+func ConvertCommand(name string) string {
+	return "kvctl namespace set " + parse.ShellWord(name) + " --redis"
+}
+
+// WithKindOf returns the namespace with the kind of another one.
+func (ns Namespace) WithKindOf(other *Namespace) Namespace {
+	if ns.Partition, ns.OneRoundTrip = other.Partition, other.OneRoundTrip; other.Conditional && !ns.Conditional {
+		ns.W, ns.R, ns.LeastWriteAcks = quorum.Majority, quorum.Majority, quorum.Majority.Need(ns.N)
+	}
+	if ns.Conditional = other.Conditional; !ns.Conditional {
+		ns.ProposerRegion = ""
+	}
+	return ns
+}
+
+// Converted returns a namespace as a conversion would leave it. An empty rule stands for the one that it has. Errors are *Refusal.
+func (t *Topology) Converted(name string, conditional bool, rule string) (Namespace, error) {
+	old := t.Namespace(name)
+	if old == nil {
+		return Namespace{}, ErrNamespaceNotFound(name)
+	}
+	kind := *old
+	if err := (NamespaceSettings{Partition: new(cmp.Or(rule, old.Partition.String()))}).applyTo(&kind); err != nil {
+		return kind, err
+	}
+	kind.Conditional, kind.OneRoundTrip = old.Conditional || conditional, old.OneRoundTrip || !old.Conditional && conditional
+	ns, why := old.WithKindOf(&kind), ""
+	switch {
+	case ns.Conditional == old.Conditional && ns.Partition == old.Partition:
+		return *old, nil
+	case name == LinksNamespace || old.Replaces != 0:
+		why = "is one of the cluster's own"
+	case old.IsCopy():
+		why = fmt.Sprintf("is a standby: convert it in cluster %s, and this one follows", old.Standby.Peer)
+	case t.Linked(old.ID):
+		why = "is linked with another cluster: first run kvctl link rm"
+	case old.AlsoN != 0:
+		why = "is changing its N or its quorums: try again when that has ended (see kvctl operation ls)"
+	default:
+		return ns, t.checkNamespace(&ns)
+	}
+	return ns, Refuse(Precondition, ReasonCannotConvert, fmt.Sprintf("namespace %s %s", name, why), "namespace", name)
+}
+
+// ReasonCannotConvert is the reason of the errors that rule a conversion out.
+const ReasonCannotConvert = "CANNOT_CONVERT"
+
+// Unfit returns why a record of the namespace cannot be stored in one of another kind, to follow its key in a sentence, or "".
+func (ns *Namespace) Unfit(other *Namespace, key, value []byte) string {
+	switch compound := partition.IsCompound(value); {
+	case ns.HasHeads() && partition.IsPage(key):
+	case other.Partition.Reserves(key):
+		return "begins with eight bytes 0xFF, which a partition rule reserves: delete it, or use --partition key"
+	case compound && ns.HasHeads() && !other.HasHeads():
+		return "has a collection, which needs a partition rule other than key: use --partition tag"
+	case compound && !ns.HasHeads() && other.HasHeads():
+		return "has a value that begins with the bytes that mark a collection: delete it, or use --partition key"
+	}
+	return ""
+}
+
+// unusedName returns a name that is made of another one and a word.
+func (t *Topology) unusedName(name, word string) string {
+	if short := fmt.Sprintf("%.40s-%s", name, word); t.Namespace(short) == nil {
+		return short
+	}
+	return fmt.Sprintf("%.30s-%s-%d", name, word, t.Epoch&(1<<GenerationShift-1))
+}
+
+// NewReplacement returns an empty namespace of some kind, which a copier is to fill, and which then takes the name of another one.
+func (t *Topology) NewReplacement(of, kind *Namespace) Namespace {
+	ns := of.WithKindOf(kind)
+	ns.Name, ns.Replaces, ns.LeastWriteAcks = t.unusedName(of.Name, "next"), of.ID, ns.Need(ns.W)
+	ns.Feed, ns.Limits, ns.ReadOnly, ns.Standby, ns.Cutover, ns.CopierTerm, ns.Floor, ns.Origin = Feed{}, Limits{}, false, Standby{}, NoCutover, 0, 0, 0
+	return ns
+}
+
+// Replaced returns a namespace and its replacement after they have changed places. The replacement has all settings of the other one, apart
+// from its kind and its feed. The other one is read-only. access is the change by which rights stay with the name, or nil.
+func (t *Topology) Replaced(old, replacement *Namespace) (before, next Namespace, access *topologyv1.AccessChange) {
+	before, next = *old, old.WithKindOf(replacement)
+	next.ID, next.W, next.R, next.LeastWriteAcks = replacement.ID, replacement.W, replacement.R, replacement.LeastWriteAcks
+	next.Cutover, next.CopierTerm, next.Origin = NoCutover, 0, old.Lineage()
+	before.Name, before.ReadOnly, before.Origin = t.unusedName(old.Name, "before"), true, replacement.ID
+	before.Cutover, before.CopierTerm, before.Standby, before.Limits, before.Feed = NoCutover, 0, Standby{}, Limits{}, Feed{}
+	return before, next, t.Access.exchanged(old.ID, replacement.ID)
+}
+
+// CheckNoCopier returns a *Refusal while a copier needs a namespace to stay as it is. what says what is refused, as in "be dropped".
+func (t *Topology) CheckNoCopier(ns *Namespace, what string) error {
+	why := ""
+	switch {
+	case ns == nil:
+		return nil
+	case ns.Replaces != 0:
+		why = "is being filled, and goes away by itself (see kvctl operation ls, and kvctl standby ls)"
+	case ns.IsCopy():
+		why = fmt.Sprintf("is a standby: first run kvctl standby promote or kvctl standby rm, with -n %s", parse.ShellWord(ns.Name))
+	case ns.Cutover != NoCutover && ns.Standby.Role == Primary:
+		why = "is being switched to its standby: try again in a moment"
+	case t.Replacement(ns.ID) != nil:
+		why = "is being converted: wait for that, or abort it (see kvctl operation ls)"
+	default:
+		return nil
+	}
+	return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf("namespace %s cannot %s, because it %s", ns.Name, what, why), "namespace", ns.Name)
+}
+
+// checkUnpaired is CheckNoCopier, and also refuses a primary.
+func (t *Topology) checkUnpaired(ns *Namespace, what string) error {
+	if ns != nil && ns.Standby.Role == Primary {
+		return Refuse(Precondition, "NAMESPACE_IN_USE",
+			fmt.Sprintf("namespace %s cannot %s, because it has a standby: first run kvctl standby rm -n %s", ns.Name, what, parse.ShellWord(ns.Name)), "namespace", ns.Name)
+	}
+	return t.CheckNoCopier(ns, what)
+}
+
+// checkCopiedSettings refuses the settings that would break a copy which is under way.
+func (t *Topology) checkCopiedSettings(old, wanted *Namespace) error {
+	filling, quorums := old.Replaces != 0 || t.Replacement(old.ID) != nil, wanted.N != old.N || wanted.W != old.W || wanted.R != old.R
+	switch {
+	case old.Replaces != 0, quorums && (filling || old.Cutover != NoCutover), wanted.Feed != old.Feed && filling && !old.IsCopy():
+		return t.CheckNoCopier(old, "get these settings")
+	case old.Standby.Role == Primary && (!wanted.Feed.On() || wanted.Feed.KeysOnly):
+		return t.checkUnpaired(old, "lose its feed with values")
+	}
+	return nil
+}
