@@ -62,7 +62,9 @@ func Unfinished(name string) bool { return unfinished.MatchString(name) }
 // Namespaces returns all namespaces with their settings, except for some, and for those whose restore is not complete: a backup
 // has their records already.
 func (c *Cluster) Namespaces(except ...string) ([]Namespace, error) {
-	return c.namespaces(func(name string) bool { return !Unfinished(name) && !slices.Contains(except, name) })
+	return c.namespaces(func(name string) bool {
+		return !Unfinished(name) && c.Topology.Namespace(name).Replaces == 0 && !slices.Contains(except, name)
+	})
 }
 
 // ToArchive returns the names of the namespaces whose changes a continuous schedule archives.

@@ -23,8 +23,8 @@ func (s repairService) SettleNamespace(ctx context.Context, r *adminv1.SettleNam
 		}
 	}
 	ns := n.fence.Topology().Namespace(r.GetNamespace())
-	if ns == nil || !ns.ReadOnly {
-		return nil, kverror.Errorf(codes.Aborted, "NAMESPACE_CHANGED", "namespace %s was made writable, swapped or dropped meanwhile", r.GetNamespace())
+	if ns == nil || !ns.ReadOnly && ns.Cutover == topology.NoCutover {
+		return nil, kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "namespace %s was made writable, swapped or dropped meanwhile", r.GetNamespace())
 	}
 	// A newcomer takes writes before it is read, so the comparison would miss one that it alone has.
 	if ns.AlsoN != 0 || slices.ContainsFunc(n.fence.Topology().Ring, func(v topology.Vnode) bool { return v.Moving() >= 0 }) {

@@ -62,6 +62,8 @@ type CollectorConfig struct {
 	Sync func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) (Outcome, error)
 	// Paused reports whether repair is paused on this node. Then it certifies nothing.
 	Paused func() bool
+	// MayCertify, unless it is nil, reports false while a copier may still bring old records to a namespace.
+	MayCertify func(context.Context, *topology.Namespace) bool
 	// RemovalsPerSecond bounds the removal. Default 20,000.
 	RemovalsPerSecond int
 }
@@ -181,7 +183,7 @@ func (c *Collector) lead(ctx context.Context) {
 		before, haste := c.cfg.Store.Trees.TimeSpent(), time.Duration(1)
 		certified := c.cfg.Store.GC.State(p).Certificate
 		t = c.cfg.Fence.Topology() // a pass over a large store takes long
-		if ns := t.NamespaceByID(p.Namespace); ns != nil && c.leads(t, ns, p.Vnode) && !waitsForLinks(t, ns) && c.due(ctx, p) {
+		if ns := t.NamespaceByID(p.Namespace); ns != nil && c.leads(t, ns, p.Vnode) && !waitsForLinks(t, ns) && c.due(ctx, p) && (c.cfg.MayCertify == nil || c.cfg.MayCertify(ctx, ns)) {
 			c.attempt(ctx, &certification{c: c, t: t, namespace: ns, vnode: p.Vnode})
 		}
 		if c.cfg.Store.GC.State(p).Certificate > certified {

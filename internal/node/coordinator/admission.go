@@ -145,6 +145,7 @@ func (a *admission) leave() {
 		c.commits.leave()
 	}
 	c.load.leave()
+	a.leaveGate()
 }
 
 // inFlightLimit returns how many bytes of writes may be under way. With their requests and garbage, they take several times as much memory.

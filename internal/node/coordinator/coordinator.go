@@ -95,6 +95,7 @@ const (
 
 // Coordinator serves requests. It is safe for concurrent use.
 type Coordinator struct {
+	gate                              gate
 	cfg                               Config
 	load                              *limiter
 	commits                           *limiter

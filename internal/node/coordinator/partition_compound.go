@@ -25,7 +25,7 @@ func checkRawWrite(key []byte, of mutation, raw bool, t *topology.Topology, ns *
 	switch {
 	case !raw || !ns.HasHeads():
 	case partition.IsPage(key):
-		return checkTTL(of.ttlMillis)
+		return checkTTL(of.ttlMillis, ns)
 	case partition.IsCompound(of.value):
 		of.value = nil
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -41,6 +42,8 @@ type keyChange struct {
 	keys    [][]byte
 	query   *partition.Query
 	flush   bool
+	// term is that of the copier, for the verb Copy.
+	term uint64
 	// resolved are transactions that this node knows to lock no key, for a proposer at another node.
 	resolved []record.Transaction
 	// spent has the times of its rounds since submittedAt. blockedAt is set while it waits for a lock.
@@ -161,6 +164,9 @@ func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attem
 	}
 	if err := advanceClock(r, since); err != nil { // all ballots have to be later
 		return nil, err
+	}
+	if since < ns.Floor && !mutant.On("floor-ignored") { // the namespace has none of its predecessor's ledgers
+		return nil, c.forgotten(attempt.GetAgain())
 	}
 	k.named, k.ID, k.Since, k.Sent = true, xxhash.Sum64(id), since, attempt.GetAgain()
 	k.Contents = contents(of, asked)

@@ -29,7 +29,7 @@ func (c *Coordinator) forward(ns *topology.Namespace, register []byte, change *k
 	if !ns.Partition.IsHead(register) && change.program == nil && ns.ProposerRegion == "" || change.trace != nil || !change.named && !change.startBy.IsZero() {
 		return false
 	}
-	if c.Proposes(ns, register) {
+	if c.Proposes(ns, register) || change.Verb == caspaxos.Copy {
 		return false
 	}
 	c.detach(func(r *run) {

@@ -84,6 +84,7 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 		a.key = keys[0]
 	}
 	if err := a.beginPatiently(ns); err != nil {
+		a.leaveGate()
 		a.charge(time.Now(), time.Since(a.began), err)
 		return nil, nil, err
 	}
@@ -115,6 +116,8 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	change := &keyChange{program: program, keys: topology.Convert(keys, bytes.Clone), Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()}}}
 	if d, err = c.awaitPatiently(r, ns, register, change); err == nil {
 		err = c.refusal(d, ns, "write")
+	} else if now := c.cfg.Fence.Topology().Namespace(ns.Name); !change.Sent && now != nil && now.ID != ns.ID {
+		err = errReplaced
 	}
 	c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
 	if err == nil && isAttachment(d.Reply) {
@@ -131,13 +134,23 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	return d.Reply, d.receipt, nil
 }
 
+// errReplaced is the error of a program that has not run, because another namespace has taken the name. Its caller can run it there.
+var errReplaced = kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "another namespace has taken the name a moment ago: nothing was done, try again")
+
 // errAborted is how the metrics count a program that was ended without an effect. Its client learns why from the reply.
 var errAborted = kverror.Errorf(codes.Aborted, "ABORTED", "the program was aborted")
 
 // beginPatiently is begin for a program.
 func (a *admission) beginPatiently(ns *topology.Namespace) error {
 	r, c := a.run, a.run.c
-	if err := a.awaitLimits(ns, time.Time{}); err != nil {
+	now, err := a.passGate(ns.Name)
+	if err == nil && now != nil && now.ID != ns.ID {
+		err = errReplaced
+	}
+	if err == nil {
+		err = a.awaitLimits(ns, time.Time{})
+	}
+	if err != nil {
 		return err
 	}
 	for first := time.Now(); ; {

@@ -141,6 +141,8 @@ func (r *proposer) expire(ns *topology.Namespace) {
 			c.fail(context.DeadlineExceeded)
 		case ns == nil || c.namespace != "" && c.namespace != ns.Name:
 			c.fail(kverror.AsError(topology.ErrNamespaceNotFound(c.namespace)))
+		case c.Verb == caspaxos.Copy && !takesCopies(ns, c.term):
+			c.fail(errOtherTerm)
 		case !c.Sent && !c.named && tooLate(c.startBy) != nil:
 			c.fail(tooLate(c.startBy))
 		default:

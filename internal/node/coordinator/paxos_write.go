@@ -187,7 +187,7 @@ func (c *Coordinator) refusal(d decision, ns *topology.Namespace, name string) e
 	case caspaxos.WrongType:
 		return errWrongType(d.Present.Payload)
 	case caspaxos.NotWritable:
-		return errReadOnly()
+		return errReadOnly(cmp.Or(c.cfg.Fence.Topology().NamespaceByID(ns.ID), ns))
 	case caspaxos.PartitionFull:
 		return replica.ErrPartitionFull()
 	case caspaxos.NamespaceFull:

@@ -17,9 +17,17 @@ import (
 
 // errReadOnly has the code PermissionDenied for the sake of released clients, which do not know the reason. With FailedPrecondition they
 // would report an unknown outcome.
-func errReadOnly() error {
-	return kverror.Errorf(codes.PermissionDenied, kverror.ReasonReadOnly,
-		"the namespace is read-only: try again later, or allow writes with kvctl namespace set NAME --read-only=false")
+func errReadOnly(ns *topology.Namespace) error {
+	refuse := func(format string, args ...any) error {
+		return kverror.Errorf(codes.PermissionDenied, kverror.ReasonReadOnly, format, args...)
+	}
+	switch {
+	case ns.Replaces != 0:
+		return refuse("the namespace is read-only while it is filled to replace another one: write to that one")
+	case ns.IsCopy():
+		return refuse("the namespace is a read-only standby: write to cluster %s, or see kvctl standby --help", ns.Standby.Peer)
+	}
+	return refuse("the namespace is read-only: try again later, or allow writes with kvctl namespace set NAME --read-only=false")
 }
 
 // checkNothingNew refuses records of a link that would change a read-only namespace. To refuse all would stall a link whose other side
@@ -31,7 +39,7 @@ func (c *Coordinator) checkNothingNew(r *run, ns *topology.Namespace, entries []
 		res, err := c.read(r, readJob{namespace: ns.Name, key: entries[i].GetKey(), quorum: quorum.Majority, repair: topology.RepairOff})
 		staysAbsent := err == nil && res.winner.Kind == 0 && !rec.IsLive(c.cfg.Clock.Now())
 		if errs[i] = cmp.Or(damaged, err); errs[i] == nil && !staysAbsent && rec.Version.Compare(res.winner.Version) > 0 {
-			errs[i] = errReadOnly()
+			errs[i] = errReadOnly(ns)
 		}
 	})
 	return cmp.Or(errs...)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -100,15 +101,16 @@ type admission struct {
 	turn   time.Time
 	// replyBytes is set by the request before it ends.
 	replyBytes int
+	// served is the counter of the gate that it has passed, or nil.
+	served *atomic.Int64
 }
 
 // begin admits a request. Unless it fails, the caller must call end with the outcome.
 func (a *admission) begin(r *run, m message, limits Limits) error {
 	c := r.c
 	a.run, a.ctx, a.began, r.spent.Of[slowlog.Processor] = r, r.ctx, limits.Arrived, limits.Waited
-	_, ns, _ := c.namespace(m.GetNamespace()) // the request finds out why there is none
-	err := c.cfg.Refuse()
-	if err == nil {
+	ns, err := a.passGate(m.GetNamespace())
+	if err = cmp.Or(err, c.cfg.Refuse()); err == nil {
 		err = a.awaitLimits(ns, limits.StartBy)
 	}
 	// If the context has ended, the client may have sent the write to another node.
@@ -118,6 +120,7 @@ func (a *admission) begin(r *run, m message, limits Limits) error {
 		}
 	}
 	if err != nil {
+		a.leaveGate()
 		a.charge(time.Now(), time.Since(a.began), err)
 		return err
 	}
@@ -134,12 +137,12 @@ func (a *admission) end(err error) {
 	a.leave()
 }
 
-// count notes that the request has been answered. The figures of the node leave out its wait for a rate limit, which more nodes would
-// not shorten.
+// count notes that the request has been answered. The figures of the node leave out its waits for a rate limit or in a hold, which more
+// nodes would not shorten.
 func (a *admission) count(err error) {
 	c, now := a.run.c, time.Now()
 	took := now.Sub(a.began)
-	c.stats.record(a.op, now, took-a.run.spent.Of[slowlog.Rate], err)
+	c.stats.record(a.op, now, took-a.run.spent.Of[slowlog.Rate]-a.run.spent.Of[slowlog.Cutover], err)
 	c.metrics.observe(a.op, took, err)
 	a.charge(now, took, err)
 }

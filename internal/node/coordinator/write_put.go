@@ -29,7 +29,13 @@ func (c *Coordinator) Put(ctx context.Context, limits Limits, r *kvv1.PutRequest
 	c.serve(ctx, limits, writeOf("put", r.GetKey(), r.GetValue()), &writeRequest{
 		writeMessage: r, c: c, verb: "put", startBy: limits.StartBy,
 		value: r.GetValue(), ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), newRecord: (*writeRequest).newValue,
-		done: func(receipt *kvv1.Receipt, err error) { done(&kvv1.PutResponse{Receipt: receipt}, err) },
+		done: func(receipt *kvv1.Receipt, err error) {
+			if err == errConverted {
+				c.Put(ctx, limits, r, done)
+			} else {
+				done(&kvv1.PutResponse{Receipt: receipt}, err)
+			}
+		},
 	})
 }
 
@@ -45,7 +51,13 @@ func (c *Coordinator) Delete(ctx context.Context, limits Limits, r *kvv1.DeleteR
 	}
 	c.serve(ctx, limits, writeOf("delete", r.GetKey(), nil), &writeRequest{
 		writeMessage: r, c: c, verb: "delete", startBy: limits.StartBy, newRecord: (*writeRequest).newTombstone,
-		done: func(receipt *kvv1.Receipt, err error) { done(&kvv1.DeleteResponse{Receipt: receipt}, err) },
+		done: func(receipt *kvv1.Receipt, err error) {
+			if err == errConverted {
+				c.Delete(ctx, limits, r, done)
+			} else {
+				done(&kvv1.DeleteResponse{Receipt: receipt}, err)
+			}
+		},
 	})
 }
 
@@ -86,8 +98,8 @@ func (w *writeRequest) execute(a *admission) error {
 	if err != nil {
 		return err
 	}
-	if ns.Conditional { // this node has only just heard of it
-		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "namespace %s was created a moment ago: try again", ns.Name)
+	if ns.Conditional { // it was converted during a hold, or this node has only just heard of it
+		return errConverted
 	}
 	if err := checkWrite(w.GetKey(), w.value, w.ttlMillis, t, ns); err != nil {
 		return err
@@ -146,7 +158,7 @@ func (w *writeRequest) newTombstone(r *run) (record.Record, error) {
 }
 
 func (w *writeRequest) answer(err error) {
-	if err != nil {
+	if err != nil && err != errConverted {
 		if len(w.write.attempts) == 0 { // else the last attempt finishes the trace
 			defer w.write.trace.finish()
 		}
@@ -160,7 +172,7 @@ func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology, ns *t
 	if err := checkKeyOf(ns, key); err != nil {
 		return err
 	}
-	if err := checkTTL(ttlMillis); err != nil {
+	if err := checkTTL(ttlMillis, ns); err != nil {
 		return err
 	}
 	if ns.HasHeads() && partition.IsCompound(value) {
@@ -172,9 +184,9 @@ func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology, ns *t
 	return nil
 }
 
-func checkTTL(ttlMillis uint64) error {
+func checkTTL(ttlMillis uint64, ns *topology.Namespace) error {
 	if ttlMillis == record.KeepsExpiry {
-		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "only a put to a conditional namespace can leave the expiry of a key as it is: create one with kvctl namespace create NAME --conditional").With("field", "ttl_ms")
+		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "only a put to a conditional namespace can leave the expiry of a key as it is: convert this one with %s", topology.ConvertCommand(ns.Name)).With("field", "ttl_ms")
 	}
 	if ttlMillis > uint64(maxTTL.Milliseconds()) && ttlMillis != record.NeverExpires {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "TTL of %d ms is above %s", ttlMillis, maxTTL).

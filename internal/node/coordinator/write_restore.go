@@ -32,8 +32,12 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 		if err != nil {
 			return err
 		}
-		if ns.ReadOnly {
-			return errReadOnly()
+		if !ns.Writable() {
+			return errReadOnly(ns)
+		}
+		if t.SendsCopy(ns) {
+			return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonLinked,
+				"namespace %s has a standby or is being converted, and its copy would ignore records with old versions: restore into another namespace", ns.Name)
 		}
 		if c.isFull(ns) {
 			return errNamespaceFull(ns.Name)

@@ -38,6 +38,10 @@ func (c *Coordinator) SetTTL(ctx context.Context, limits Limits, r *kvv1.SetTTLR
 		writeMessage: r, c: c, verb: "new TTL", startBy: limits.StartBy,
 		ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), newRecord: change.newRecord,
 		done: func(receipt *kvv1.Receipt, err error) {
+			if err == errConverted {
+				c.SetTTL(ctx, limits, r, done)
+				return
+			}
 			if err != nil {
 				if e := *kverror.AsError(err); e.Reason == kverror.ReasonKeyNotFound {
 					e.Code = codes.NotFound // also if the value expired on its way to the replicas, which all refused it

@@ -2,8 +2,10 @@ package coordinator
 
 import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -37,11 +39,16 @@ func (v *vnodeWrite) start() error {
 	if ns.Partition != v.rule {
 		return errSwapped(ns.Name)
 	}
-	if ns.ReadOnly {
-		return errReadOnly()
+	if !ns.Writable() {
+		return errReadOnly(ns)
+	}
+	region := v.c.regionIn(t, ns)
+	goals := ns.WritesFrom(region, v.quorum)
+	if ns.Cutover != topology.NoCutover && !v.quorum.IsZero() && !mutant.On("cutover-with-weak-writes") { // or the feed may lack the write
+		goals[1] = ns.Goal(ns.W, region)
 	}
 	w, err := v.c.newWrite(writeJob{
-		topology: t, namespace: ns, vnode: v.vnode, goals: ns.WritesFrom(v.c.regionIn(t, ns), v.quorum), trace: v.trace, run: v.run,
+		topology: t, namespace: ns, vnode: v.vnode, goals: goals, trace: v.trace, run: v.run,
 		entries: v.entries, source: replicav1.Source_SOURCE_FIRST_HAND, hints: ns.Hints,
 	})
 	if err != nil {

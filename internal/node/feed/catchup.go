@@ -28,6 +28,7 @@ func (w *watch) catchUp(ctx context.Context, ns *topology.Namespace) error {
 	}
 	w.due = w.due || len(w.changes) > 0 && b.position != w.position
 	w.position = b.position
+	w.hurry(ns)
 	state := r.state()
 	// Under heavy load a watch may never catch up, so it has to yield. A time slice without progress would only be repeated,
 	// but a reader that waits for replicas must not hold up other watches.

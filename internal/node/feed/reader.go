@@ -104,15 +104,25 @@ func (s *Service) newReader(o origin, ns *topology.Namespace, keys selection, fr
 	return r
 }
 
+// closingOf returns the watermark lag of a namespace, and the step by which its closed timestamps advance.
+func closingOf(ns *topology.Namespace) (lag, step time.Duration) {
+	if ns.Cutover >= topology.Closing {
+		return changelog.CutoverLag, closeInterval / 10
+	}
+	return changelog.ClosedTimestampLag, closeInterval
+}
+
 // targetClosedTimestamp returns the latest timestamp that logs may close now: the present minus the watermark lag.
-func (s *Service) targetClosedTimestamp() hlc.Timestamp {
-	at := s.cfg.Clock.Now() - changelog.ClosedTimestampLag.Milliseconds()
-	return hlc.At(at-at%closeInterval.Milliseconds()) - 1
+func (s *Service) targetClosedTimestamp(ns *topology.Namespace) hlc.Timestamp {
+	lag, step := closingOf(ns)
+	at := s.cfg.Clock.Now() - lag.Milliseconds()
+	return hlc.At(at-at%step.Milliseconds()) - 1
 }
 
 // untilNextClose returns how long it is until targetClosedTimestamp returns a later time.
-func (s *Service) untilNextClose() time.Duration {
-	return closeInterval - time.Duration(s.cfg.Clock.Now()%closeInterval.Milliseconds())*time.Millisecond
+func (r *reader) untilNextClose() time.Duration {
+	_, step := closingOf(r.namespace)
+	return step - time.Duration(r.cfg.Clock.Now()%step.Milliseconds())*time.Millisecond
 }
 
 // next returns once there are changes or the position has moved, or at a deadline. Errors are errReplaced, a gapError, or that of ctx.
@@ -186,7 +196,7 @@ func (r *reader) pollSources() {
 		r.followAgainAt = time.Now().Add(closedOnlyFor)
 		r.restart(r.topology, r.namespace)
 	}
-	now, closing := time.Now(), r.targetClosedTimestamp()
+	now, closing := time.Now(), r.targetClosedTimestamp(r.namespace)
 	if r.follow && !r.following() && r.read < changelog.Before(closing, closedOnlyFor/2) {
 		r.followAgainAt = now.Add(closeInterval) // not before it has caught up
 	}
@@ -332,7 +342,7 @@ func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 	switch {
 	case to > r.read:
 		// Consumers skip older versions of a deleted key until a watermark has passed the deletion, so one has to come in between.
-		to = min(to, r.targetClosedTimestamp(), r.rows.firstRegression(r.cfg.Clock.Now())-1)
+		to = min(to, r.targetClosedTimestamp(r.namespace), r.rows.firstRegression(r.cfg.Clock.Now())-1)
 		err = r.advanceWatermark(ctx, to, all < to && !r.preview, b)
 	case r.gap && r.allResponsive(now) && r.read >= r.watermark:
 		err = r.rereadSkipped(ctx, b)

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -54,6 +55,11 @@ func (w *watch) add(c *change) {
 	default:
 		w.changes = append(w.changes, pb)
 	}
+}
+
+// hurry makes each new watermark due while a cutover waits for one.
+func (w *watch) hurry(ns *topology.Namespace) {
+	w.due = w.due || ns.Cutover >= topology.Closing && w.inOrder && w.watermark != w.last
 }
 
 // flush sends the changes, and the position as a watermark if one is due. It waits for a consumer that does not read.

@@ -95,7 +95,7 @@ func (s *Service) forgetShared(o sharedKey, t *sharedReader) {
 
 // freshReader returns a reader that begins at the latest time that can be closed, wherever the logs begin.
 func (s *Service) freshReader(o origin, ns *topology.Namespace, keys selection) *reader {
-	at := changelog.Before(s.targetClosedTimestamp(), changelog.MaxRound)
+	at := changelog.Before(s.targetClosedTimestamp(ns), changelog.MaxRound)
 	r := s.newReader(o, ns, keys, position{watermark: at, allRead: at})
 	r.fresh = true
 	return r

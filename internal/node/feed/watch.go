@@ -328,7 +328,8 @@ func (w *watch) attach(ns *topology.Namespace) cursor {
 func (w *watch) streamLive(ctx context.Context, s cursor) error {
 	from, skipped := w.watermark, false
 	for !w.ended() {
-		if _, err := w.current(); err != nil {
+		ns, err := w.current()
+		if err != nil {
 			return err
 		}
 		batches, before, state, changed, ok := w.shared.batchesFrom(s.next)
@@ -358,6 +359,7 @@ func (w *watch) streamLive(ctx context.Context, s cursor) error {
 			before, s.next = b.position, s.next+1
 		}
 		w.due = w.due || w.inOrder && len(w.changes) > 0 // shows the client that the last transaction is whole
+		w.hurry(ns)
 		if err := w.flush(state.stalled); err != nil || w.switchPreview(ctx, state) || skipped && state.allResponsive {
 			return err
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -125,7 +126,7 @@ func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp, partial bool
 // gaplessUntil returns up to when the reader has each round that a majority has logged before a later one, given a closed timestamp.
 // Beyond that, a chain of rounds may lack a link although its end shows a majority: one log can have the rows of several slots.
 func (r *reader) gaplessUntil(closed hlc.Timestamp) hlc.Timestamp {
-	if !r.namespace.Conditional || !r.following() || !r.live() || r.stallReason(r.neededAfter(), r.answers, r.enough) != "" {
+	if !r.namespace.Conditional || r.namespace.Cutover >= topology.Closing || !r.following() || !r.live() || r.stallReason(r.neededAfter(), r.answers, r.enough) != "" {
 		return closed
 	}
 	// Enough logs have sent all that they had when they closed, which was seconds after that timestamp.

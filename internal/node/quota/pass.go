@@ -101,7 +101,7 @@ func (m *Monitor) nextPass(t *topology.Topology, ns *topology.Namespace, n *name
 // needsSurvey reports whether there is something to evict, or will soon be while too little is known of the ages.
 func (p *pass) needsSurvey() bool {
 	limit := p.ns.Limits.MaxBytes
-	if !p.ns.Limits.Evict || p.ns.ReadOnly || backup.Unfinished(p.ns.Name) || p.state.total.Load() < limit-limit/freedParts {
+	if !p.ns.Limits.Evict || !p.ns.Writable() || backup.Unfinished(p.ns.Name) || p.state.total.Load() < limit-limit/freedParts {
 		return false
 	}
 	var known ages

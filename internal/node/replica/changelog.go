@@ -150,7 +150,11 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 			return nil, err
 		}
 	}
-	closed := min(hlc.Timestamp(op.GetClose()), changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.ClosedTimestampLag-closingSkew))
+	leastLag := changelog.ClosedTimestampLag - closingSkew
+	if ns.Cutover >= topology.Closing {
+		leastLag = changelog.CutoverLag / 4
+	}
+	closed := min(hlc.Timestamp(op.GetClose()), changelog.Before(hlc.At(f.cfg.Clock.Now()), leastLag))
 	if err := log.Close(closed); err != nil {
 		return nil, err
 	}

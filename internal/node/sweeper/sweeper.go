@@ -95,7 +95,7 @@ func (s *Sweeper) pass(ctx context.Context) error {
 		if ns == nil || !ns.HasHeads() || !t.Holds(s.cfg.Self, p.Vnode, ns) {
 			continue
 		}
-		if err = cmp.Or(s.resumeLocks(ctx, ns, p), err); !ns.ReadOnly && !backup.Unfinished(ns.Name) { // a restore may store pages before their owners
+		if err = cmp.Or(s.resumeLocks(ctx, ns, p), err); (ns.Writable() || mutant.On("copy-swept")) && !backup.Unfinished(ns.Name) { // a restore may store pages before their owners
 			err = cmp.Or(s.SweepPages(ctx, ns, p), s.sweepSegments(ctx, ns, p), err)
 		}
 	}
