@@ -3,7 +3,6 @@ package redis
 import (
 	"bytes"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -158,11 +157,7 @@ func (c *conn) hasCollections() bool {
 func (c *call) unfit(traits engine.Traits) engine.Error {
 	switch t := c.cfg.Topology(); {
 	case traits.Has(engine.Collections) && !c.hasCollections() && t.Namespace(c.namespace) != nil:
-		text := "ERR " + engine.NoCollections(c.namespace)
-		if ns := c.playground(t); ns != nil && ns.HasHeads() {
-			text += ", or SELECT " + databaseOf(t, ns.Name)
-		}
-		return engine.Error(text)
+		return engine.Errorf("ERR namespace %s has no lists, hashes, sets or streams: %s", c.namespace, c.better())
 	case !traits.Has(engine.Plain) && !c.conditional():
 		return engine.Errorf("ERR %s reads before it writes, and namespace %s cannot do both in one step: %s", strings.ToUpper(c.def.Name), c.namespace, c.better())
 	}
@@ -181,25 +176,13 @@ func (c *call) playground(t *topology.Topology) *topology.Namespace {
 	return t.Playground()
 }
 
-// better says how to get to a conditional namespace.
+// better says how to get a namespace that can do everything.
 func (c *call) better() string {
-	t := c.cfg.Topology()
-	if ns := c.playground(t); ns != nil && c.namespace == topology.DefaultNamespace {
-		return fmt.Sprintf("use namespace %s with SELECT %s, or let another one be database 0 with kvctl namespace create redis --database-0", ns.Name, databaseOf(t, ns.Name))
+	advice, t := "convert it with "+topology.ConvertCommand(c.namespace), c.cfg.Topology()
+	if ns := c.playground(t); ns != nil && ns.HasHeads() && c.namespace == topology.DefaultNamespace {
+		return fmt.Sprintf("use namespace %s with SELECT %s, or %s", ns.Name, databaseOf(t, ns.Name), advice)
 	}
-	i := slices.IndexFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Conditional && c.caller.Uses(t, ns.Name) })
-	_, own := c.caller.Home(t)
-	switch {
-	case c.chosen == "" && !own:
-		const command = "let another one be database 0 with kvctl namespace create redis --database-0"
-		if i < 0 {
-			return command
-		}
-		return fmt.Sprintf("%s, or choose one that can, as with SELECT %s", command, t.Namespaces[i].Name)
-	case i >= 0:
-		return fmt.Sprintf("choose one that can, as with SELECT %s, or make one with kvctl namespace create NAME --conditional", t.Namespaces[i].Name)
-	}
-	return "make one that can with kvctl namespace create 1 --conditional, and choose it with SELECT 1"
+	return advice
 }
 
 // replicas returns N of the namespace.

@@ -79,7 +79,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
 	case ns == nil:
 		return source{}, refused
 	case label == "":
-		return source{namespace: ns.ID, name: ns.Name, home: home}, ""
+		return source{namespace: ns.Lineage(), name: ns.Name, home: home}, ""
 	case !ns.Feed.On():
 		return source{}, engine.Error("ERR " + c.noFeedIn(ns.Name))
 	case c.db() == nil:
@@ -91,7 +91,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
 	}
 	select {
 	case <-f.Begun():
-		return source{ns.ID, ns.Name, home, label, f}, ""
+		return source{ns.Lineage(), ns.Name, home, label, f}, ""
 	case <-f.ctx.Done():
 		refused = errorReply(context.Cause(f.ctx))
 	case <-time.After(feedStartTimeout):
@@ -124,9 +124,9 @@ type feeds struct {
 
 type feed struct {
 	*keyspace.Notifier
-	all       *feeds
-	id        uint32
-	namespace string
+	all         *feeds
+	id, lineage uint32
+	namespace   string
 	// ctx ends with the feed, and its cause says why.
 	ctx   context.Context
 	end   context.CancelCauseFunc
@@ -142,7 +142,7 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 		f.users++
 		return f
 	}
-	f := &feed{all: all, id: ns.ID, namespace: ns.Name, users: 1}
+	f := &feed{all: all, id: ns.ID, lineage: ns.Lineage(), namespace: ns.Name, users: 1}
 	f.ctx, f.end = context.WithCancelCause(s.work)
 	if old := all.of[ns.ID]; old != nil {
 		old.end(old.ended(ns)) // or subscribers would get each event from both
@@ -171,8 +171,8 @@ func (f *feed) notify(hub *pubsub.Hub, event string, stored []byte) {
 		return
 	}
 	send := func(name, label string) {
-		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: append([]byte(byKey+name+"__:"), key...), Payload: []byte(event)}, label)
-		hub.Notify(&pubsub.Message{NamespaceId: f.id, Channel: []byte(byEvent + name + "__:" + event), Payload: key}, label)
+		hub.Notify(&pubsub.Message{NamespaceId: f.lineage, Channel: append([]byte(byKey+name+"__:"), key...), Payload: []byte(event)}, label)
+		hub.Notify(&pubsub.Message{NamespaceId: f.lineage, Channel: []byte(byEvent + name + "__:" + event), Payload: key}, label)
 	}
 	names := []string{strconv.Itoa(int(n))}
 	if send(names[0], anyDatabase); n == 0 {

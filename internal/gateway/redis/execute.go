@@ -24,7 +24,7 @@ func newEnv(cfg *Config) engine.Env {
 		if ns == nil {
 			return 0
 		}
-		return cfg.Hub.Publish(&pubsub.Message{NamespaceId: ns.ID, Channel: channel, CountOnly: true}).Receivers(ctx)
+		return cfg.Hub.Publish(&pubsub.Message{NamespaceId: ns.Lineage(), Channel: channel, CountOnly: true}).Receivers(ctx)
 	}}
 }
 
@@ -93,7 +93,17 @@ func (c *call) execute(p *engine.Program, f engine.Footprint) (engine.Result, er
 			return r, nil
 		}
 	}
-	return c.executeBy(paths, p, f)
+	r, err := c.executeBy(paths, p, f)
+	if replaced(err) {
+		return c.execute(p, f)
+	}
+	return r, err
+}
+
+// replaced reports whether a program has not run because another namespace has taken the name. That may need another plan.
+func replaced(err error) bool {
+	e, ok := errors.AsType[*kverror.Error](err)
+	return ok && e.Reason == kverror.ReasonNamespaceChanged
 }
 
 // executeBy returns the result of a program that has taken effect, and sends its messages and hints.
@@ -231,7 +241,7 @@ func runInRound(ctx context.Context, cfg *Config, ns *topology.Namespace, p *eng
 	switch {
 	case err != nil && kverror.AsError(err).Reason == kverror.ReasonOutcomeUnknown:
 		return r, client.Receipt{}, errors.Join(err, client.ErrOutcomeUnknown)
-	case err != nil && (shared || ctx.Err() != nil):
+	case err != nil && (shared || ctx.Err() != nil || replaced(err)):
 		return r, client.Receipt{}, err
 	case result == nil: // the client library may find a node that is better off
 		return r, client.Receipt{}, engine.ErrDeclined

@@ -62,7 +62,7 @@ func (c *call) infoSections() []infoSection {
 	_, port, _ := net.SplitHostPort(c.transport.LocalAddr().String())
 	channels, patterns := 0, 0
 	if ns := c.cfg.Topology().Namespace(c.namespace); ns != nil {
-		channels, patterns = c.cfg.Hub.Topics(ns.ID)
+		channels, patterns = c.cfg.Hub.Topics(ns.Lineage())
 	}
 	id, limits := c.limits()
 	used := memory.HeapAlloc
@@ -88,7 +88,7 @@ func (c *call) infoSections() []infoSection {
 			"total_connections_received", c.lastID.Load(), "total_commands_processed", c.metrics.served(), "evicted_keys", c.cfg.Quota.Evicted(id), "pubsub_channels", channels, "pubsub_patterns", patterns,
 			"keyspace_hits", c.cfg.Lookups.Hits.Load(), "keyspace_misses", c.cfg.Lookups.Misses.Load(),
 		}},
-		{"Replication", []any{"role", "master", "connected_slaves", c.replicas() - 1}},
+		{"Replication", []any{"role", role(c).([]any)[0], "connected_slaves", c.replicas() - 1}},
 		{"CPU", []any{"used_cpu_sys", seconds(cpu.Stime), "used_cpu_user", seconds(cpu.Utime)}},
 		{"Cluster", []any{"cluster_enabled", 0}},
 	}

@@ -22,7 +22,7 @@ type Interpreter struct {
 	env engine.Env
 }
 
-// NewInterpreter returns an interpreter. It needs Topology, Run, Hub, Scripts, Cursors and Lookups.
+// NewInterpreter returns an interpreter. It needs Topology, Run, Hub, Scripts, Cursors, Lookups and Crossings.
 func NewInterpreter(cfg Config) *Interpreter {
 	i := &Interpreter{cfg: cfg, env: newEnv(&cfg)}
 	i.env.Interest = &waiting.Interest{}
@@ -55,7 +55,9 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 	} else if env.Rule.Groups() && t.Level >= topology.LevelRedo {
 		env.Limits.Time = maxTimeInRound
 	}
-	r, err := engine.Execute(ctx, p, roundRows{tx}, env)
+	rows, observed := i.cfg.Crossings.Observe(namespace, p, roundRows{tx})
+	r, err := engine.Execute(ctx, p, rows, env)
+	observed(err)
 	switch _, exceeded := err.(engine.Exceeded); {
 	case exceeded && env.Rule.Groups() && !env.Limits.Large:
 		return caspaxos.TooLarge, nil
@@ -139,7 +141,9 @@ func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.
 		}
 	}
 	r, _, err := runInRound(ctx, &i.cfg, ns, p, [][]byte{req.GetKey()}, req.GetWrites())
-	if err == engine.ErrDeclined {
+	if replaced(err) {
+		return i.Serve(ctx, req)
+	} else if err == engine.ErrDeclined {
 		err = refusal("the commands use another partition, or a node runs an older version that cannot serve them: nothing was written")
 	}
 	if err != nil {

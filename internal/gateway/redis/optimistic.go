@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
@@ -76,9 +77,6 @@ type optimisticRows struct {
 	readBytes int
 }
 
-// maxTransactionPages leaves room for the keys themselves.
-const maxTransactionPages = txn.MaxKeys * 9 / 10
-
 func (r *optimisticRows) isPage(key []byte) bool { return partition.IsPage(key) && r.hasCollections() }
 
 // Get implements engine.Rows.
@@ -135,9 +133,9 @@ func (r *optimisticRows) Put(key, value []byte, expiry engine.Expiry, _ bool) er
 }
 
 func (r *optimisticRows) checkLimits() error {
-	if len(r.written) > maxTransactionPages || r.readBytes > engine.SmallBytes {
+	if len(r.written) > crossing.MaxPages || r.readBytes > engine.SmallBytes {
 		return refusal("what spans partitions can read %d MiB of collections and write %d pages of 1 to 4 KiB: "+
-			"nothing was written; give the keys one {tag}, or do it in smaller parts", engine.SmallBytes>>20, maxTransactionPages)
+			"nothing was written; give the keys one {tag}, or do it in smaller parts", engine.SmallBytes>>20, crossing.MaxPages)
 	}
 	return nil
 }

@@ -102,7 +102,7 @@ func (c *conn) unitOf(commands [][][]byte) (u unit, ok bool) {
 		}
 		u.keys, u.traits = append(u.keys, c.database.StoredAll(def.Keys(args))...), u.traits|def.TraitsOf(args)
 	}
-	return u, true
+	return u, !c.cfg.Crossings.Suspects(c.namespace, u.keys, u.traits)
 }
 
 // window is the units that run at once.

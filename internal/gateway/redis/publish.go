@@ -35,7 +35,7 @@ func (c *call) publish(r engine.Result) (reply []byte) {
 	receipts := make([]*pubsub.Receipt, len(r.Messages))
 	for i := 0; i < len(receipts) && ns != nil; i++ {
 		m := r.Messages[i]
-		receipts[i] = c.cfg.Hub.Publish(&pubsub.Message{NamespaceId: ns.ID, Channel: m.Channel, Payload: m.Payload, CountOnly: m.Withheld})
+		receipts[i] = c.cfg.Hub.Publish(&pubsub.Message{NamespaceId: ns.Lineage(), Channel: m.Channel, Payload: m.Payload, CountOnly: m.Withheld})
 	}
 	for i, m := range r.Messages {
 		n := 0
@@ -90,7 +90,7 @@ func pubsubCommand(c *call) any {
 	if ns == nil {
 		return refused
 	}
-	request.NamespaceId = ns.ID
+	request.NamespaceId = ns.Lineage()
 	counts := c.cfg.Hub.Subscribers(c.ctx, request)
 	var reply []any
 	switch what {

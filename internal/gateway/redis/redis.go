@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
@@ -34,6 +35,8 @@ import (
 
 // Config is the configuration of a server. All fields are required.
 type Config struct {
+	// Crossings observes programs for a dry run of a conversion. It may be nil.
+	Crossings *crossing.Sampler
 	// Client returns a client of the cluster that may do everything, or nil while there is none yet.
 	Client func() *client.Client
 	// Topology returns the topology in use.

@@ -70,7 +70,7 @@ func (s *Server) watchMasters(ctx context.Context) {
 		}
 		for _, name := range t.Settings.MasterNames() {
 			words := slices.Concat([]string{name}, hostAndPort(old.addresses[0]), hostAndPort(v.addresses[0]))
-			s.cfg.Hub.Notify(&pubsub.Message{NamespaceId: ns.ID, Channel: []byte("+switch-master"), Payload: []byte(strings.Join(words, " "))}, "")
+			s.cfg.Hub.Notify(&pubsub.Message{NamespaceId: ns.Lineage(), Channel: []byte("+switch-master"), Payload: []byte(strings.Join(words, " "))}, "")
 		}
 	}
 }
@@ -106,7 +106,9 @@ func sentinel(c *call) any {
 		known, _ = c.views.LoadOrStore(ns.ID, c.look(c.ctx, t, ns))
 	}
 	v := known.(sentinelView)
-	if v.cutOff && what == "masters" { // some libraries turn to the next Sentinel only if they get no error
+	if ns.IsCopy() && what != "masters" {
+		return engine.Errorf("IDONTKNOW this cluster has the standby: ask a node of cluster %s", ns.Standby.Peer)
+	} else if ns.IsCopy() || v.cutOff && what == "masters" { // some libraries turn to the next Sentinel only if they get no error
 		return []any{}
 	} else if v.cutOff {
 		return engine.Error("IDONTKNOW this node reaches no majority of the replicas: ask another one")
@@ -130,4 +132,15 @@ func sentinel(c *call) any {
 }
 
 // role serves ROLE. There is no stream of replication, and so no offset in it.
-func role(*call) any { return []any{"master", -1, []any{}} }
+func role(c *call) any {
+	if c.isStandby() {
+		return []any{"slave", "", 0, "connected", -1}
+	}
+	return []any{"master", -1, []any{}}
+}
+
+// isStandby reports whether the namespace is a standby. Load balancers and libraries then look for the master elsewhere.
+func (c *conn) isStandby() bool {
+	ns := c.cfg.Topology().Namespace(c.namespace)
+	return ns != nil && ns.IsCopy()
+}

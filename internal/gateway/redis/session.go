@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
@@ -143,9 +144,9 @@ func selectNamespace(c *call) any {
 	t := c.cfg.Topology()
 	name := namespaceOf(t, wanted)
 	if t.Namespace(name) == nil || !c.caller.Uses(t, name) { // others do not learn whether it exists
-		text := fmt.Sprintf("ERR there is no namespace %q that you may use: an operator can make it with kvctl namespace create, and let you in with kvctl user grant", wanted)
+		text := fmt.Sprintf("ERR there is no namespace %q that you may use: an operator can let you in with kvctl user grant, or make it with kvctl namespace create %s --redis", wanted, parse.ShellWord(wanted))
 		if ns := c.playground(t); ns != nil {
-			text += fmt.Sprintf(". To use namespace %s, SELECT %s", ns.Name, databaseOf(t, ns.Name))
+			text += fmt.Sprintf("; to use namespace %s, SELECT %s", ns.Name, databaseOf(t, ns.Name))
 		}
 		return engine.Error(text)
 	}

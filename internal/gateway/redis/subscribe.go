@@ -42,6 +42,7 @@ type subscription struct {
 
 // source is where the messages of a subscription come from.
 type source struct {
+	// namespace is its lineage, so that subscriptions outlast a conversion.
 	namespace uint32
 	// name is what the namespace was called when the subscription was made.
 	name string
@@ -143,9 +144,12 @@ func (c *conn) push() {
 func (c *conn) mayListen() error {
 	t := c.cfg.Topology()
 	for from := range c.listener.sources {
-		ns := t.NamespaceByID(from.namespace)
-		if ns == nil {
-			return refusal("the subscription has ended, because its namespace was dropped")
+		ns := t.Namespace(from.name) // publishers go by the name
+		if ns == nil || ns.Lineage() != from.namespace {
+			if !slices.ContainsFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Lineage() == from.namespace }) {
+				return refusal("the subscription has ended, because its namespace was dropped")
+			}
+			return refusal("the subscription has ended, because its namespace has another name now")
 		}
 		if err := c.caller.Keeps(t, "Subscribe", ns.Name, topology.Read); err != nil {
 			return err
@@ -154,9 +158,6 @@ func (c *conn) mayListen() error {
 			if err := from.feed.ended(ns); err != nil {
 				return err
 			}
-		}
-		if ns.Name != from.name { // publishers go by the name
-			return refusal("the subscription has ended, because its namespace has another name now")
 		}
 		if home, _ := c.caller.Home(t); from.home && home != ns.Name {
 			return refusal("the subscription has ended, because database 0 is another namespace now")

@@ -226,5 +226,5 @@ func Distinct(keys [][]byte) (out [][]byte) {
 
 // NoCollections is the error for a collection in a namespace that cannot have any.
 func NoCollections(namespace string) string {
-	return fmt.Sprintf("namespace %s has no lists, hashes, sets or streams: make one that has them with kvctl namespace create NAME --redis --database-0", namespace)
+	return fmt.Sprintf("namespace %s has no lists, hashes, sets or streams: convert it with %s", namespace, topology.ConvertCommand(namespace))
 }
