@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
@@ -23,6 +24,7 @@ import (
 // gateways serve clients that do not speak gRPC. They share a client of the cluster, since that finds out what became of
 // a write when a node fails. This node coordinates most of its requests. The zero value is a node that has no such port.
 type gateways struct {
+	crossings                   crossing.Sampler
 	redisListener, httpListener net.Listener
 	cursors                     engine.Cursors
 	lookups                     engine.Lookups
@@ -92,6 +94,7 @@ func (n *Node) startGateways() {
 			Client: g.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 			MemoryBytes: n.cfg.MemoryBytes, Lookups: &g.lookups, Roster: g.roster, SharesReads: n.coordinator.SharesReads, SlowLog: n.slowLog, Quota: n.quota,
+			Crossings: &g.crossings,
 		}).Serve, g.redisListener)
 	}
 	if g.httpListener != nil {

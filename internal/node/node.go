@@ -32,6 +32,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/backupjob"
 	"github.com/kvasirdb/kvasir/internal/node/clusterlink"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/node/copier"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
@@ -128,6 +129,7 @@ type Node struct {
 	feed        *feed.Service
 	logKeeper   *replica.LogKeeper
 	links       *clusterlink.Service
+	copier      *copier.Service
 	leases      *reporting.Leases
 	replayer    *handoff.Replayer
 	repairer    *antientropy.Repairer
@@ -313,12 +315,13 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
 		UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 	})
+	reads := func() uint64 { cached, stored := n.store.Reads(); return cached + stored }
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: stalled, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
-		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
+		Reads:  reads,
 		Stored: n.store.Get, PartitionFull: n.partitions.Full, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 		Window: n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
@@ -329,7 +332,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 	})
 	n.gateways.cursors.Ask = n.lookupCursor
-	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors, Lookups: &n.gateways.lookups})
+	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors, Lookups: &n.gateways.lookups, Crossings: &n.gateways.crossings})
 	n.sweeper = sweeper.New(sweeper.Config{
 		Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
 	})
@@ -348,9 +351,13 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Clock: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Settle: n.coordinator.Settle, CleanupTxns: n.coordinator.CleanupTxns,
 	})
+	n.copier = &copier.Service{Config: copier.Config{
+		Self: n.id.Incarnation, Topology: n.fence.Topology, Clock: n.clock, Coordinator: n.coordinator, Refresh: n.topologies.Refresh, Applied: n.topologies.Applied,
+		Connect: n.newClient, Dial: cfg.Seams.Dial, BytesPerSecond: cfg.MoveBytesPerSecond, Reads: reads,
+	}}
 	n.collector = antientropy.NewCollector(antientropy.CollectorConfig{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
-		Sync: n.repairer.Sync, Paused: n.repairer.Paused,
+		Sync: n.repairer.Sync, Paused: n.repairer.Paused, MayCertify: n.copier.MayCertify,
 	})
 	n.links = clusterlink.New(clusterlink.Config{
 		Self: n.id.Incarnation, Topology: n.fence.Topology, Clock: n.clock, Coordinator: n.coordinator, Feed: n.feed, Collector: n.collector,
@@ -469,6 +476,7 @@ func (n *Node) startServer() {
 		Refresh: n.topologies.Refresh, OpenTarget: n.cfg.Seams.Backups, Connect: n.newClient, Logger: n.cfg.Logger,
 		Leader: adminv1.NewControlServiceClient(n.leader), BufferBytes: n.cfg.bufferBytes(),
 	}})
+	adminv1.RegisterCopierServiceServer(n.server, n.copier)
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
 	adminv1.RegisterPositionServiceServer(n.server, n.positions)
 	adminv1.RegisterChannelServiceServer(n.server, n.hub)

@@ -6,13 +6,16 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	"google.golang.org/grpc/codes"
 )
 
 // usageService tells who uses the node, and what was slow.
@@ -40,6 +43,20 @@ func (s usageService) GetSlowRequests(ctx context.Context, r *adminv1.GetSlowReq
 		})
 	}
 	return resp, nil
+}
+
+// maxSample bounds how long programs are observed.
+const maxSample = 10 * time.Minute
+
+func (s usageService) SampleCrossings(ctx context.Context, r *adminv1.SampleCrossingsRequest) (*adminv1.SampleCrossingsResponse, error) {
+	rule, err := partition.Parse(r.GetPartition())
+	if err != nil {
+		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", err).With("field", "partition")
+	}
+	if found := s.node.gateways.crossings.Sample(ctx, r.GetNamespace(), rule, min(time.Duration(r.GetDurationMs())*time.Millisecond, maxSample)); found != nil {
+		return found, nil
+	}
+	return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "another dry run is observing the commands: try again when that has ended")
 }
 
 // collectTimes has the times of a call go into its reply, and not into this node's slow log.

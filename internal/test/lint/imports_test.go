@@ -44,7 +44,7 @@ var layers = map[string][][]string{
 		{"storage", "procstat", "labels", "fairshare", "usage"},
 		{"replica"},
 		{"coordinator", "handoff", "antientropy", "feed"},
-		{"reporting", "backupjob", "scrub", "partitionsize", "sweeper", "quota", "clusterlink", "stalecopy", "topocache", "peers"},
+		{"reporting", "backupjob", "scrub", "partitionsize", "sweeper", "quota", "clusterlink", "copier", "stalecopy", "topocache", "peers"},
 	},
 	"cli": {
 		{"terminal"},

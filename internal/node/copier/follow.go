@@ -1,0 +1,245 @@
+package copier
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+// A step ends between two transactions once it has stepRecords or stepBytes. It ends within one at twice as much.
+const stepBytes = 512 << 10
+
+var stepRecords = metamorphic.Limit("copier.stepRecords", 1000, 2)
+
+// step is some changes of the source that are applied together, with the last one of each key.
+type step struct {
+	records []*copied
+	index   map[string]int
+	bytes   int
+	// last is the timestamp of its last change. watermark, unless it is nil, follows the changes, and has arrived then.
+	last      uint64
+	watermark *client.Change
+	arrived   time.Time
+}
+
+func (s *step) add(r *copied) {
+	if s.index == nil {
+		s.index = map[string]int{}
+	}
+	switch i, has := s.index[string(r.Key)]; {
+	case !has:
+		s.index[string(r.Key)], s.records = len(s.records), append(s.records, r)
+	case versionOf(s.records[i]).Compare(versionOf(r)) <= 0:
+		s.records[i], s.bytes = r, s.bytes-sizeOf(s.records[i])
+	default: // the change of an expiry may be later, and yet have lost
+		return
+	}
+	s.bytes += sizeOf(r)
+}
+
+func (s *step) endsBefore(timestamp uint64) bool {
+	times := 1
+	if timestamp == s.last {
+		times = 2
+	}
+	return len(s.records) >= times*stepRecords || s.bytes >= times*stepBytes
+}
+
+// watch sends the changes after a token, in steps.
+func (c *copier) watch(ctx context.Context, token []byte, steps chan<- *step) error {
+	s := &step{}
+	send := func() {
+		select {
+		case <-ctx.Done():
+		case steps <- s:
+		}
+		s = &step{}
+	}
+	for change, err := range c.changes(ctx, client.From(token)) {
+		switch {
+		case err != nil:
+			return err
+		case change.Kind == client.Watermark:
+			s.watermark, s.arrived = &change, time.Now()
+			send()
+		case change.WithoutValue:
+			return fmt.Errorf("%w: the feed has changes without their values", client.ErrTokenTooOld)
+		default:
+			if s.endsBefore(change.Timestamp) {
+				send()
+			}
+			s.last = change.Timestamp
+			s.add(copiedOf(change.Key, change.Value, change.Kind == client.Deleted, change.Version, change.ExpiresAt))
+		}
+	}
+	return ctx.Err()
+}
+
+// maxRemembered bounds the keys whose changes the client library keeps from coming twice. That does no harm here.
+const maxRemembered = 1 << 14
+
+func (c *copier) changes(ctx context.Context, from client.CallOption) func(func(client.Change, error) bool) {
+	return c.from.Watch(ctx, client.Range{}, from, client.Namespace(c.source.Name), client.InOrder(), client.NoList(), client.Raw(),
+		client.RememberWithinNode(maxRemembered), client.Interrupted(func(err error) { c.stall(err.Error()) }))
+}
+
+// present returns a watermark that the source's logs have just closed. A scan that begins afterwards has all that precedes it.
+func (c *copier) present(ctx context.Context) (client.Change, error) {
+	for change, err := range c.changes(ctx, client.From(nil)) {
+		if err != nil || change.Kind == client.Watermark && change.Timestamp != 0 {
+			return change, err
+		}
+	}
+	return client.Change{}, ctx.Err()
+}
+
+// readAhead notes that the copier has read the source's records instead of its feed. The target is no moment before the feed has caught up.
+func (c *copier) readAhead(ctx context.Context) error {
+	now, err := c.present(ctx)
+	if err == nil {
+		c.advance(func(at *topologyv1.Checkpoint) {
+			at.Horizon = max(at.Horizon, now.Now+uint64(hlc.At(clockMargin.Milliseconds())))
+		})
+	}
+	return err
+}
+
+// follow applies the changes of the source, and scans it while there are none (rule 7).
+func (c *copier) follow(ctx context.Context) error {
+	if len(c.at.GetToken()) == 0 {
+		first, err := c.present(ctx)
+		if err != nil {
+			return err
+		}
+		c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = first.Token, first.Timestamp })
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	steps, token := make(chan *step, 2), c.at.GetToken()
+	group.Go(func() error { return c.watch(ctx, token, steps) })
+	group.Go(func() (err error) {
+		for whole := false; err == nil; {
+			if stop := c.stopAt.Load(); stop != 0 && (whole && c.moment() >= stop || mutant.On("copier-stops-early")) {
+				c.report(func(p *adminv1.RunCopierResponse) { p.Stopped = true })
+				return nil
+			}
+			var scan <-chan time.Time
+			if c.at.GetHorizon() == 0 && len(steps) == 0 {
+				scan = time.After(time.Until(c.pace.next))
+			}
+			select {
+			case <-ctx.Done():
+				err = ctx.Err()
+			case <-c.stopping:
+			case <-scan:
+				err = c.scanPage(ctx)
+			case s := <-steps:
+				c.pace.written = c.pace.written || len(s.records) > 0
+				whole, err = s.watermark != nil, c.take(ctx, s)
+			}
+		}
+		return err
+	})
+	return group.Wait()
+}
+
+// take applies a step, or adds it to the redo log.
+func (c *copier) take(ctx context.Context, s *step) (err error) {
+	logs := c.log != nil && !mutant.On("standby-without-log")
+	if logs {
+		err = c.log.add(ctx, s.records)
+	} else {
+		err = c.apply(ctx, s.records, false)
+	}
+	w := s.watermark
+	if err != nil || w == nil {
+		return err
+	}
+	before := c.at.GetWatermark()
+	c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = w.Token, max(at.Watermark, w.Timestamp) })
+	if c.log != nil {
+		aheadMs := hlc.Timestamp(w.Now).Millis() - c.Clock.Now() + time.Since(s.arrived).Milliseconds()
+		if err := c.log.commit(ctx, before, aheadMs); err != nil {
+			return err
+		}
+	}
+	c.stall(w.Stalled)
+	c.reached(max(hlc.Timestamp(w.Now).Time().Sub(hlc.Timestamp(w.Timestamp).Time()), 1) + time.Since(s.arrived))
+	if logs {
+		return c.log.replay(ctx)
+	}
+	return nil
+}
+
+// scanPage copies the next page of the source's records.
+func (c *copier) scanPage(ctx context.Context) error {
+	options := []client.CallOption{client.Namespace(c.source.Name), client.Raw()}
+	if !c.source.Conditional {
+		options = append(options, client.R(strconv.Itoa(c.source.Cover().Any())), client.Repair(client.RepairBlocking))
+	}
+	var page []client.Record
+	var next []byte
+	began := time.Now()
+	err := c.insist(ctx, func(ctx context.Context) (err error) {
+		page, next, err = c.from.ScanPage(ctx, client.Range{}, c.at.GetScanToken(), options...)
+		return err
+	})
+	records, size := topology.Convert(page, copiedOfRecord), 0
+	for _, r := range records {
+		size += len(r.Key) + len(r.Value)
+	}
+	if err == nil {
+		err = c.apply(ctx, records, true)
+	}
+	if err == nil && len(next) == 0 {
+		err = c.readAhead(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	c.advance(func(at *topologyv1.Checkpoint) {
+		at.ScanToken, at.Records, at.Bytes = next, at.Records+uint64(len(page)), at.Bytes+uint64(size)
+	})
+	c.reached(0)
+	c.pace.note(began, size, c.BytesPerSecond, c.Reads())
+	return nil
+}
+
+// pace says when a scan may continue.
+type pace struct {
+	next time.Time
+	// written is set if the source has changed since the last page. reads is the count of the node's reads then.
+	written bool
+	reads   uint64
+	// busyAt is when clients were last seen.
+	busyAt time.Time
+}
+
+const (
+	// restFactor is how many times as long as it has worked a scan rests while there are clients.
+	restFactor = 3
+	maxRest    = 2 * time.Second
+	// fewReads are those that a page causes itself.
+	fewReads = 16
+)
+
+// note notes a page.
+func (p *pace) note(began time.Time, size, bytesPerSecond int, reads uint64) {
+	if p.written || reads-p.reads > fewReads && p.reads != 0 {
+		p.busyAt = time.Now()
+	}
+	p.next, p.written, p.reads = began.Add(time.Duration(size)*time.Second/time.Duration(bytesPerSecond)), false, reads
+	if rested := time.Now().Add(min(restFactor*time.Since(began), maxRest)); time.Since(p.busyAt) < maxRest && rested.After(p.next) {
+		p.next = rested
+	}
+}
