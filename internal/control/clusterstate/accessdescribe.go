@@ -39,6 +39,9 @@ func describeAccess(t *topology.Topology, old, next *topology.Access, c *topolog
 		for _, token := range missing(was.Tokens, is.Tokens) {
 			say("%s no longer has token %s", name, token.ID)
 		}
+		if ns := t.NamespaceByID(is.Home); ns != nil && was.Home != is.Home {
+			say("%s has namespace %s as database 0", name, ns.Name)
+		}
 		switch {
 		case was.PasswordHash == is.PasswordHash:
 		case is.PasswordHash == "":

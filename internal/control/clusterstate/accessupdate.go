@@ -226,6 +226,11 @@ func (e *accessEditor) editUser(name string, edit *adminv1.AccessEdit) error {
 		}
 	case *adminv1.AccessEdit_PasswordHash:
 		u.PasswordHash = edit.PasswordHash
+	case *adminv1.AccessEdit_Home:
+		if e.t.Namespace(edit.Home) == nil {
+			return topology.ErrNamespaceNotFound(edit.Home)
+		}
+		u.Home = e.t.Namespace(edit.Home).ID
 	default:
 		err = errBadEdit("user", name)
 	}

@@ -21,6 +21,8 @@ const (
 	ConditionCapacity = "capacity"
 	// ConditionProvision: what the provisioner of Kubernetes waits for or cannot do, a line each.
 	ConditionProvision = "provision"
+	// ConditionStandby: standbys that are far behind or out of reach, a line each.
+	ConditionStandby = "standby"
 )
 
 // Condition describes a state of the cluster that lasts for a while, such as a lack of replicas.

@@ -74,7 +74,9 @@ func (d *draft) updateNamespace(u *topologyv1.UpdateNamespace) error {
 	if err := checkNamespaceStep(&old, &ns); err != nil {
 		return err
 	}
-	ns.ChangedEpoch = old.ChangedEpoch
+	if ns.ChangedEpoch = old.ChangedEpoch; ns.CopierTerm == NewTerm {
+		ns.CopierTerm = d.Topology.Epoch
+	}
 	switch {
 	case ns.AlsoN == 0:
 		ns.Since = 0

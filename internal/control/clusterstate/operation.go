@@ -64,6 +64,10 @@ type Operation struct {
 	TargetW, TargetR, FromW, FromR quorum.Spec
 	// MovedRecords and MovedBytes were copied for the moves that are done.
 	MovedRecords, MovedBytes uint64
+	// One of kind convert copies about TotalBytes of Namespace, whose feed goes from FromFeed to TargetFeed. Failure is why it has given up.
+	FromFeed, TargetFeed topology.Feed
+	TotalBytes           uint64
+	Failure              string
 }
 
 // maxEnded is how many operations that have ended are kept.
@@ -192,14 +196,14 @@ func (s *State) Operation(id uint64) *Operation {
 	return find(s.Operations, func(o Operation) bool { return o.ID == id })
 }
 
-// Active returns the operation that has not ended, or nil. There is one at most.
+// Active returns the operation that has not ended and is no conversion, or nil. There is one at most.
 func (s *State) Active() *Operation {
-	return find(s.Operations, func(o Operation) bool { return !o.State.Ended() })
+	return find(s.Operations, func(o Operation) bool { return !o.State.Ended() && o.Kind != KindConvert })
 }
 
 // startOperation checks and adds an operation.
 func (d *draft) startOperation(pb *topologyv1.StartOperation, atMillis int64) error {
-	if a := d.Active(); a != nil {
+	if a := d.Active(); a != nil && pb.GetOperation().GetKind() != KindConvert {
 		return topology.Refuse(topology.Conflict, "OPERATION_RUNNING", fmt.Sprintf("operation %d (%s) is %s: wait until it has ended, or abort it", a.ID, a.Title, a.State), "operation", a.ID)
 	}
 	op, err := operationFromProto(pb.GetOperation())
@@ -221,7 +225,7 @@ func (d *draft) startOperation(pb *topologyv1.StartOperation, atMillis int64) er
 			}
 		}
 		op.FromN, op.FromW, op.FromR = ns.N, ns.W, ns.R
-	} else if len(op.Moves) == 0 && len(op.Remove) == 0 {
+	} else if len(op.Moves) == 0 && len(op.Remove) == 0 && op.Kind != KindConvert {
 		return topology.Refuse(topology.Invalid, "NOTHING_TO_DO", "the operation has no moves and removes no node")
 	}
 	after, err := checkMoves(d.Topology, op.Moves)
@@ -293,7 +297,7 @@ func (d *draft) steerOperation(pb *topologyv1.SteerOperation, atMillis int64) er
 	if next == Done && op.OfNamespace() && !mayEnd(d.Topology, op) || !d.mayBecome(op, next) {
 		return topology.Refuse(topology.Precondition, "OPERATION_STATE", fmt.Sprintf("operation %d is %s and cannot become %s", op.ID, op.State, next), "operation", op.ID, "state", op.State)
 	}
-	op.State = next
+	op.State, op.Failure = next, cmp.Or(pb.GetFailure(), op.Failure)
 	d.noted = true
 	if next.Ended() {
 		op.EndedMillis = atMillis
@@ -390,7 +394,7 @@ func (o Operation) Proto() *topologyv1.Operation {
 		StartedMs: uint64(o.StartedMillis), EndedMs: uint64(o.EndedMillis), MovedRecords: o.MovedRecords, MovedBytes: o.MovedBytes,
 		NamespaceId: o.Namespace, TargetN: uint32(o.TargetN), FromN: uint32(o.FromN),
 		TargetWriteQuorum: o.TargetW.String(), TargetReadQuorum: o.TargetR.String(), FromWriteQuorum: o.FromW.String(), FromReadQuorum: o.FromR.String(),
-		Moves: topology.Convert(o.Moves, Move.Proto),
+		Moves: topology.Convert(o.Moves, Move.Proto), FromFeed: o.FromFeed.Proto(), TargetFeed: o.TargetFeed.Proto(), TotalBytes: o.TotalBytes, Failure: o.Failure,
 	}
 }
 
@@ -404,6 +408,7 @@ func operationFromProto(pb *topologyv1.Operation) (Operation, error) {
 		ID: pb.GetId(), Kind: pb.GetKind(), Title: pb.GetTitle(), State: OperationState(pb.GetState()), Remove: slices.Clone(pb.GetRemove()),
 		StartedMillis: int64(pb.GetStartedMs()), EndedMillis: int64(pb.GetEndedMs()), MovedRecords: pb.GetMovedRecords(), MovedBytes: pb.GetMovedBytes(),
 		Namespace: pb.GetNamespaceId(), TargetN: int(pb.GetTargetN()), FromN: int(pb.GetFromN()),
+		FromFeed: topology.FeedFromProto(pb.GetFromFeed()), TargetFeed: topology.FeedFromProto(pb.GetTargetFeed()), TotalBytes: pb.GetTotalBytes(), Failure: pb.GetFailure(),
 		Moves: topology.Convert(pb.GetMoves(), func(m *topologyv1.Move) Move {
 			return Move{Vnode: m.GetVnode(), Slot: int(m.GetSlot()), From: m.GetFrom(), To: m.GetTo(), Done: m.GetDone()}
 		}),

@@ -44,7 +44,7 @@ type State struct {
 	Topology *topology.Topology
 	// History holds the newest changes, oldest first.
 	History []Change
-	// Operations are the newest that have ended, oldest first, and then the active one, if any.
+	// Operations are the newest that have ended, oldest first, and those that have not.
 	Operations []Operation
 	// Provisions are the active ones and the newest that have ended, oldest first.
 	Provisions []Provision
@@ -61,6 +61,8 @@ type State struct {
 	ScaledUpMillis, ScaledDownMillis int64
 	// Losses are the losses of data that people accepted, oldest first.
 	Losses          []Loss
+	checkpoints     []*topologyv1.Checkpoint
+	pairs           []*topologyv1.Pair
 	heldBack        []uint64
 	lastChange      uint64
 	nextProvision   uint64
@@ -120,6 +122,7 @@ func (s *State) Apply(cmd *topologyv1.Command) (*State, Result, error) {
 	if err := next.Topology.Finish(); err != nil {
 		return s, Result{}, topology.Refuse(topology.Invalid, "INVALID_TOPOLOGY", err.Error())
 	}
+	next.forgetCopiers()
 	d.result.Epoch = next.Topology.Epoch
 	if d.result.Namespace != nil {
 		d.result.Namespace = next.Topology.NamespaceByID(d.result.Namespace.ID)
@@ -258,6 +261,12 @@ func (d *draft) mutate(m *topologyv1.Mutation, change *topologyv1.Change) error 
 		return nil
 	case *topologyv1.Mutation_SetLinks:
 		d.setLinks(m.SetLinks)
+		return nil
+	case *topologyv1.Mutation_SetCheckpoint:
+		d.setCheckpoint(m.SetCheckpoint)
+		return nil
+	case *topologyv1.Mutation_SetPair:
+		d.setPair(m.SetPair)
 		return nil
 	case *topologyv1.Mutation_SetVnodes:
 		return d.setVnodes(m.SetVnodes)

@@ -75,6 +75,8 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 		what = "--one-round-trip and --proposer-region need"
 	case topology.LevelLimits:
 		what = "limits of namespaces need"
+	case topology.LevelCopier:
+		what = "conversions and standbys need"
 	case topology.LevelReadOnly:
 		what = "read-only namespaces need"
 	}

@@ -20,7 +20,7 @@ func (s controlService) ChangeLinks(ctx context.Context, r *adminv1.ChangeLinksR
 	return &adminv1.ChangeLinksResponse{Epoch: a.result.Epoch}, nil
 }
 
-// changeLinks returns the command for a request. The first link brings the namespace in which links keep their progress.
+// changeLinks returns the command for a request.
 func changeLinks(s *clusterstate.State, r *adminv1.ChangeLinksRequest) (*topologyv1.Command, error) {
 	next := *s.Topology
 	next.Links = nil
@@ -64,15 +64,19 @@ func changeLinks(s *clusterstate.State, r *adminv1.ChangeLinksRequest) (*topolog
 		return cmd, nil
 	}
 	cmd.Level = uint32(topology.LevelRegions)
-	switch ns := next.Namespace(topology.LinksNamespace); {
-	case ns == nil:
+	return cmd, addLinksNamespace(s, cmd)
+}
+
+// addLinksNamespace has a command create the namespace in which links and standbys keep their progress, unless that exists.
+func addLinksNamespace(s *clusterstate.State, cmd *topologyv1.Command) error {
+	ns := s.Topology.Namespace(topology.LinksNamespace)
+	if ns == nil {
 		create, _, err := createNamespace(s, topology.LinksNamespace, topology.NamespaceSettings{Conditional: new(true)})
-		if err != nil {
-			return nil, err
-		}
 		cmd.Mutations = append(cmd.Mutations, create.GetMutations()...)
-	case !ns.Conditional:
-		return nil, topology.Refuse(topology.Precondition, "CANNOT_LINK", "links need the name of namespace "+ns.Name+": move its records, and drop it")
+		return err
 	}
-	return cmd, nil
+	if !ns.Conditional {
+		return topology.Refuse(topology.Precondition, "CANNOT_LINK", "links need the name of namespace "+ns.Name+": move its records, and drop it")
+	}
+	return nil
 }

@@ -268,7 +268,7 @@ func (s controlService) UpdateNamespace(ctx context.Context, r *adminv1.UpdateNa
 	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		t := state.Topology
 		if ns := t.Namespace(r.GetName()); ns != nil && r.GetIfChangedEpoch() != 0 && r.GetIfChangedEpoch() != ns.ChangedEpoch {
-			return nil, kverror.Errorf(codes.Aborted, "NAMESPACE_CHANGED", "namespace %s has changed since you read it, in epoch %s", ns.Name, topology.EpochString(ns.ChangedEpoch)).
+			return nil, kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "namespace %s has changed since you read it, in epoch %s", ns.Name, topology.EpochString(ns.ChangedEpoch)).
 				With("namespace", ns.Name).With("changed_epoch", ns.ChangedEpoch)
 		}
 		cmd, warnings, err = updateNamespace(t, r.GetName(), settings(r.GetSettings()), r.GetAllowEventual())

@@ -75,7 +75,11 @@ func (s controlService) ListOperations(_ context.Context, r *adminv1.ListOperati
 		resp.Backup.Archive = s.o.archive.status()
 	}
 	for i := range state.Operations {
-		if op := &state.Operations[i]; r.GetId() == 0 || op.ID == r.GetId() {
+		switch op := &state.Operations[i]; {
+		case r.GetId() != 0 && op.ID != r.GetId():
+		case op.Kind == clusterstate.KindConvert:
+			resp.Operations = append(resp.Operations, s.o.cutovers.Observe(op))
+		default:
 			resp.Operations = append(resp.Operations, observeOperation(state, op, s.o.health.view()))
 		}
 	}

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/kvasirdb/kvasir/internal/control/cutover"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/control/raftgroup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -52,6 +53,7 @@ type Orchestrator struct {
 	copies    copyWatch
 	backups   backups
 	archive   archive
+	cutovers  *cutover.Runner
 	positions *witness.Keeper
 	reported  reported
 	gossip    *gossip.Gossip
@@ -102,7 +104,7 @@ func Start(cfg Config) (*Orchestrator, error) {
 	}
 	o.health = newProbes(o)
 	o.measuring.o, o.backups.o, o.archive.o = o, o, o
-	o.copies.clock = cfg.Seams.BootClock
+	o.copies.clock, o.cutovers = cfg.Seams.BootClock, o.newCutovers()
 	run, cancel := context.WithCancel(context.Background())
 	o.cancel = cancel
 	admin.RegisterTLS(o.registry, security)
@@ -192,6 +194,7 @@ func (o *Orchestrator) open(run context.Context) error {
 	o.workers.Go(func() { o.startGossipAndProbes(run) })
 	o.workers.Go(func() { o.backups.run(run) })
 	o.workers.Go(func() { o.archive.run(run) })
+	o.workers.Go(func() { o.cutovers.Run(run) })
 	if o.cfg.Provisioner != nil {
 		o.workers.Go(func() { newProvisioning(o).run(run) })
 	}

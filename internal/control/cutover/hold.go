@@ -1,0 +1,204 @@
+package cutover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+const (
+	// maxHold is after how long a hold is lifted. Requests wait for that, and for the two commands.
+	maxHold = 1600 * time.Millisecond
+	// maxClosing is how long the logs close sooner without a hold. Writes that take longer than changelog.CutoverLag suffer meanwhile.
+	maxClosing = 10 * time.Second
+	// nodeTimeout bounds a call to a node.
+	nodeTimeout = 10 * time.Second
+)
+
+// successor is the namespace that takes the clients over.
+type successor interface {
+	// awaitMoment returns when it has all writes up to a timestamp, and finish when it is also ready for the switch.
+	awaitMoment(context.Context, hlc.Timestamp) error
+	finish(context.Context, hlc.Timestamp) error
+	// commit returns the command that switches. floor is above all that the namespace has served.
+	commit(_ *clusterstate.State, _ topology.Namespace, floor hlc.Timestamp) (*topologyv1.Command, error)
+}
+
+// attempt is one attempt of a job to hand its namespace over.
+type attempt struct {
+	*job
+	// epoch is that of the last stage that it has begun. conns are those to the nodes, by their addresses.
+	epoch uint64
+	conns map[string]*grpc.ClientConn
+}
+
+var errBehind = errors.New("the copy does not keep up with the writes: it completes once there are fewer")
+
+// handOver makes one attempt to switch. After an error, the namespace may still be held: see release.
+func (j *job) handOver(ctx context.Context, to successor) error {
+	a := &attempt{job: j, conns: map[string]*grpc.ClientConn{}}
+	defer func() {
+		for _, conn := range a.conns {
+			conn.Close()
+		}
+	}()
+	if err := a.announce(ctx); err != nil {
+		return err
+	}
+	// The first test costs clients nothing. With the last one, the successor has shown that it needs less time than a hold has.
+	for _, test := range []struct {
+		stage  topology.Cutover
+		age    time.Duration
+		within time.Duration
+	}{
+		{topology.Announced, changelog.ClosedTimestampLag, 3 * time.Second},
+		{topology.Closing, 0, maxClosing},
+		{topology.Closing, 0, maxHold},
+	} {
+		now, err := a.enter(ctx, test.stage)
+		if err == nil {
+			err = within(ctx, test.within, errBehind, func(ctx context.Context) error { return to.awaitMoment(ctx, changelog.Before(now, test.age)) })
+		}
+		if err != nil {
+			return err
+		}
+	}
+	var final hlc.Timestamp
+	err := within(ctx, maxHold, errBehind, func(ctx context.Context) (err error) {
+		// A node that is quiet may still run a request of one that is not. So the clocks are read once all are (rule 3).
+		if final, err = a.enter(ctx, topology.Held); err == nil {
+			final, err = a.quiesce(ctx)
+		}
+		if err == nil {
+			err = to.finish(ctx, final)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	_, err = j.change(ctx, func(s *clusterstate.State, ns topology.Namespace) (*topologyv1.Command, error) {
+		if ns.Cutover != topology.Held || ns.ChangedEpoch != a.epoch { // rule 5
+			return nil, errOutdated
+		}
+		return to.commit(s, ns, final+1)
+	})
+	return err
+}
+
+// within returns late if a function has only run out of its time.
+func within(ctx context.Context, limit time.Duration, late error, f func(context.Context) error) error {
+	short, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	if err := f(short); err != context.DeadlineExceeded || ctx.Err() != nil {
+		return err
+	}
+	return late
+}
+
+// announce returns when the feed has every acknowledged write, and will have each further one (rule 2).
+func (a *attempt) announce(ctx context.Context) error {
+	t := a.cfg.State().Topology
+	nodes := slices.DeleteFunc(a.cfg.Running(t), func(n *topology.Node) bool { return a.cfg.Healthy(n.Incarnation) })
+	if len(nodes) > 0 && !mutant.On("hold-without-all-nodes") {
+		names := topology.Convert(nodes, func(n *topology.Node) string { return n.Name })
+		return fmt.Errorf("the switch needs every node to run, or to be replaced, and waits for %s", strings.Join(names, ", "))
+	}
+	ns := t.NamespaceByID(a.namespace)
+	if ns == nil {
+		return errOutdated
+	}
+	if _, err := a.enter(ctx, topology.Announced); err != nil || ns.Conditional || a.settled || mutant.On("cutover-unsettled") {
+		return err
+	}
+	a.waitFor("the replicas are being compared")
+	node, request := a.cfg.State().Topology.Members()[0], &adminv1.SettleNamespaceRequest{Namespace: a.name, Epoch: a.epoch, ResumeToken: a.settleToken}
+	for conn := a.conns[node.Address]; conn != nil && !a.settled; request.ResumeToken = a.settleToken {
+		short, cancel := context.WithTimeout(ctx, nodeTimeout)
+		began := time.Now()
+		r, err := adminv1.NewRepairServiceClient(conn).SettleNamespace(short, request)
+		if cancel(); err != nil {
+			return err
+		}
+		a.settleToken, a.settled = r.GetResumeToken(), len(r.GetResumeToken()) == 0
+		sleep(ctx, 3*time.Since(began)) // clients come first
+	}
+	if !a.settled {
+		return errOutdated
+	}
+	return nil
+}
+
+// enter begins a stage. It returns the latest clock of the nodes, once all have that on disk.
+func (a *attempt) enter(ctx context.Context, stage topology.Cutover) (hlc.Timestamp, error) {
+	s, err := a.setStage(ctx, stage)
+	if err != nil {
+		return 0, err
+	}
+	a.epoch = s.Topology.NamespaceByID(a.namespace).ChangedEpoch
+	return a.quiesce(ctx)
+}
+
+func (j *job) setStage(ctx context.Context, stage topology.Cutover) (*clusterstate.State, error) {
+	return j.change(ctx, func(s *clusterstate.State, ns topology.Namespace) (*topologyv1.Command, error) {
+		if ns.Cutover == stage {
+			return nil, nil
+		}
+		ns.Cutover = stage
+		return newCommand(s, j.name, "").update(ns).Command, nil
+	})
+}
+
+// release lifts a hold, and has the logs close as usual.
+func (j *job) release(ctx context.Context) error {
+	if ns := j.cfg.State().Topology.NamespaceByID(j.namespace); ns == nil || ns.Cutover <= topology.Announced {
+		return nil
+	}
+	_, err := j.setStage(ctx, topology.Announced)
+	return err
+}
+
+// quiesce asks all nodes that may be serving, and returns their latest clock.
+func (a *attempt) quiesce(ctx context.Context) (hlc.Timestamp, error) {
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	defer cancel()
+	nodes := a.cfg.Running(a.cfg.State().Topology)
+	clocks, asking := make([]uint64, len(nodes)+1), &errgroup.Group{}
+	for i, n := range nodes {
+		if a.conns[n.Address] == nil {
+			conn, err := a.cfg.Transport.NewConn(n.Address)
+			if err != nil {
+				return 0, err
+			}
+			a.conns[n.Address] = conn
+		}
+		node := adminv1.NewCopierServiceClient(a.conns[n.Address])
+		asking.Go(func() error {
+			if mutant.On("hold-without-all-nodes") && !a.cfg.Healthy(n.Incarnation) {
+				return nil
+			}
+			r, err := node.Quiesce(ctx, &adminv1.QuiesceRequest{Namespace: a.name, Epoch: a.epoch, Incarnation: n.Incarnation})
+			if clocks[i] = r.GetNow(); err != nil {
+				return fmt.Errorf("the switch waits for %s, which is out of reach or has requests that take long: %s", n.Name, kverror.AsError(err).Message)
+			}
+			return nil
+		})
+	}
+	err := asking.Wait()
+	return hlc.Timestamp(slices.Max(clocks)), err
+}
