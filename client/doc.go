@@ -21,7 +21,7 @@
 //
 // # Writes that depend on what is stored
 //
-// In a namespace that was created with kvctl namespace create NAME --conditional, a write can have a condition: [IfAbsent],
+// In a namespace of the kind --redis or --conditional (see kvctl namespace set), a write can have a condition: [IfAbsent],
 // [IfPresent] or [IfVersion]. [Client.Increment] counts, [Client.Update] changes a value, and [Client.Lock] is a lock with
 // a fencing token. Reads are linearizable there.
 //

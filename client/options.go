@@ -195,7 +195,7 @@ func MinVersion(v Version) CallOption { return func(c *callConfig) { c.minVersio
 func FromReplica(node string) CallOption { return func(c *callConfig) { c.replica = node } }
 
 // IfAbsent makes a write take effect only if the key has no value. Otherwise the error is ErrConflict, and Error.Present
-// has the present record. Only conditional namespaces support this: kvctl namespace create NAME --conditional.
+// has the present record. Only conditional namespaces support this: kvctl namespace set NAME --redis makes one so.
 func IfAbsent() CallOption {
 	return func(c *callConfig) { c.condition = &kvv1.Condition{When: &kvv1.Condition_Absent{Absent: true}} }
 }

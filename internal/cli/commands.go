@@ -62,15 +62,17 @@ is divided into vnodes of equal size, and the slots of a vnode name the nodes th
 		connect.Parent("operation", "Show, pause and abort changes of the ring",
 			`An operation is a change of the ring that takes many moves, such as those that kvctl ring apply and
 kvctl node drain start. The orchestrators carry out one at a time. They continue it after a node or
-an orchestrator crashed. Backups and restores under way are operations, too.`, `  kvctl operation ls
+an orchestrator crashed. Conversions, backups and restores are operations, too.`, `  kvctl operation ls
   kvctl operation show 3 --wait
   kvctl operation abort 3`,
 			ring.OperationLs, ring.OperationShow, ring.OperationPause, ring.OperationResume, ring.OperationAbort),
 		connect.Parent("namespace", "Create, show, change and drop namespaces",
-			`A namespace is a set of keys with its own number of replicas N, default quorums W and R, read
-repair, hints, time to live, copies for reports, and a feed of its changes.`, `  kvctl namespace ls
-  kvctl namespace create orders --n 3 --w quorum --r quorum
-  kvctl namespace set orders --w all --read-repair async`,
+			`A namespace is a set of keys with settings of its own. A plain one has the fastest puts and gets, with
+quorums that you choose. One with --redis can do everything: counters, locks, transactions and
+collections. A plain one can become that while it serves.`, `  kvctl namespace ls
+  kvctl namespace create shop --redis
+  kvctl namespace create events --w one --r one
+  kvctl namespace set default --redis`,
 			settings.NamespaceLs, settings.NamespaceCreate, settings.NamespaceShow, settings.NamespacePartitions,
 			settings.NamespaceSet, settings.NamespaceSwap, settings.NamespaceDrop),
 		connect.Parent("backup", "Back up namespaces, and restore them", backups.Help, `  kvctl backup create /mnt/backups
@@ -81,6 +83,11 @@ repair, hints, time to live, copies for reports, and a feed of its changes.`, ` 
   kvctl link ls
   kvctl link rm us`,
 			links.Add, links.Ls, links.Pause, links.Resume, links.Rm, links.Reset),
+		connect.Parent("standby", "Keep a read-only copy in another cluster, and switch to it", links.StandbyHelp, `  kvctl standby add west -n orders
+  kvctl standby ls
+  kvctl standby switch -n orders
+  kvctl --context west standby promote -n orders`,
+			links.StandbyAdd, links.StandbyLs, links.StandbySwitch, links.StandbyPromote, links.StandbyRm),
 		connect.Parent("config", "Show and change the cluster's settings",
 			`Shows and changes the settings that all processes of the cluster share. A change takes effect
 without a restart, and is kept as a new version. The settings of a single process are in its own
@@ -118,7 +125,7 @@ token or by a password. Rights are only checked while the setting access is on.`
   kvctl user grant alice read,write -n shop
   kvctl user token add alice
   kvctl config set access warn`,
-			access.UserLs, access.UserAdd, access.UserShow, access.UserRm, access.UserGrant, access.UserRevoke, access.UserPassword, access.UserWhoami, access.UserHistory, access.UserRollback,
+			access.UserLs, access.UserAdd, access.UserShow, access.UserSet, access.UserRm, access.UserGrant, access.UserRevoke, access.UserPassword, access.UserWhoami, access.UserHistory, access.UserRollback,
 			connect.Parent("role", "Give a user roles, and take them back", "", "  kvctl user role give alice readers", access.UserRoleGive, access.UserRoleTake),
 			connect.Parent("token", "Add and remove tokens, which let a user in without a certificate", "",
 				`  kvctl user token add shop-backend --expires 90d

@@ -28,8 +28,8 @@ func withNamespaceAdvice(cluster *connect.Connection, cmd *cobra.Command, err er
 			meant = fmt.Sprintf("did you mean %q? If not, ", like)
 		}
 	}
-	if needsConditional(cmd) { // this cannot be changed later
-		name += " --conditional"
+	if needsConditional(cmd) {
+		name += " --redis"
 	}
 	return fmt.Errorf("%w: %screate it with kvctl namespace create %s", err, meant, name)
 }

@@ -60,7 +60,7 @@ func drawNamespaces(l *pageView) (any, error) {
 	slices.SortFunc(seen, func(a, b *topology.Namespace) int { return display.CompareNames(a.Name, b.Name) })
 	d.Matching, seen = len(seen), seen[:min(len(seen), maxRows)]
 	for _, ns := range seen {
-		settings := ns.Unusual()
+		settings := append(ns.Unusual(), view.NamespaceNotes(t, ns)...)
 		if ns.Strength() == quorum.Eventual {
 			settings = append(settings, "a read may miss recent writes")
 		}
@@ -98,7 +98,7 @@ func drawNamespaces(l *pageView) (any, error) {
 
 func (d *namespacesData) addUsage(l *pageView, t *topology.Topology, seen []*topology.Namespace, u *usage) {
 	for i, ns := range seen {
-		d.Rows[i].Size, d.Rows[i].Keys = display.SizeText(u.sizes[ns.ID].bytes), display.CountText(u.sizes[ns.ID].keys)
+		d.Rows[i].Size, d.Rows[i].Keys = display.SizeText(u.sizes[ns.ID].Bytes), display.CountText(u.sizes[ns.ID].Keys)
 		if ns.Feed.On() {
 			d.Rows[i].Watches = display.CountText(u.watches[ns.Name])
 		}

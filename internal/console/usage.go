@@ -25,7 +25,7 @@ const usageTimeout = 2 * time.Second
 type usage struct {
 	at time.Time
 	// sizes are by the ID of the namespace, and watches by its name.
-	sizes   map[uint32]size
+	sizes   map[uint32]view.NamespaceSize
 	watches map[string]int
 	hotKeys []*adminv1.GetHotKeysResponse
 	// requests are what each node reports of each namespace.
@@ -35,18 +35,15 @@ type usage struct {
 	nodes  int
 }
 
-// size is that of one replica.
-type size struct{ keys, bytes uint64 }
-
 func (s *session) askUsage(ctx context.Context) (*usage, error) {
 	now, err := s.state.get(ctx)
 	if err != nil {
 		return nil, err
 	}
-	u := &usage{at: time.Now(), sizes: map[uint32]size{}, watches: map[string]int{}, nodes: now.Topology.DataNodes()}
+	u := &usage{at: time.Now(), watches: map[string]int{}, nodes: now.Topology.DataNodes()}
 	nodes := now.Pick(func(n *view.Node) bool { return n.Role == topology.Data && n.Down() == "" })
 	u.silent = now.NamesOf(func(n *view.Node) bool { return n.Role == topology.Data && n.Down() != "" })
-	largest := map[[2]uint32]size{} // the replica that counts, by namespace and vnode
+	var uses []*adminv1.GetNodeUseResponse
 	var mu sync.Mutex
 	inParallel(ctx, now.Topology, len(nodes), usageTimeout, func(ctx context.Context, i int) {
 		var of nodeUsage
@@ -58,21 +55,17 @@ func (s *session) askUsage(ctx context.Context) (*usage, error) {
 			return
 		}
 		for _, v := range of.use.GetVnodes() {
-			place, keys := [2]uint32{v.GetNamespaceId(), v.GetVnode()}, v.GetKeys()
 			if of.requests == nil { // an older version counts only records
-				keys = v.GetRecords()
+				v.Keys = v.GetRecords()
 			}
-			largest[place] = size{max(largest[place].keys, keys), max(largest[place].bytes, v.GetBytes())}
 		}
+		uses = append(uses, of.use)
 		for _, w := range of.watches.GetWatches() {
 			u.watches[cmp.Or(w.GetRequest().GetNamespace(), topology.DefaultNamespace)]++
 		}
 		u.hotKeys, u.requests = append(u.hotKeys, of.hotKeys), append(u.requests, of.requests.GetNamespaces()...)
 	})
-	for place, s := range largest {
-		sum := u.sizes[place[0]]
-		u.sizes[place[0]] = size{sum.keys + s.keys, sum.bytes + s.bytes}
-	}
+	u.sizes = view.SizesOf(uses)
 	slices.SortFunc(u.silent, display.CompareNames)
 	return u, nil
 }

@@ -47,6 +47,27 @@ and no certificate, token or password, unless you have issued one before:
 	})
 }
 
+func UserSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	c, home := accessChange{term: term, cluster: cluster}, ""
+	cmd := c.addFlags(&cobra.Command{
+		Use: "set USER", Short: "Change the database 0 of a user",
+		Long: `Changes the home of a user: the namespace that the user's clients of Redis have as database 0. It
+was chosen by the user's first right. Open connections follow at once. No record moves, and the user
+needs a right to the namespace, too.`,
+		Example: "  kvctl user set shop-backend --home shop",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if home == "" {
+				return terminal.Usagef("say which namespace becomes the user's database 0, as with --home shop")
+			}
+			edit := connect.OfUser(args[0])
+			edit.Edit = &adminv1.AccessEdit_Home{Home: home}
+			return c.apply(cmd.Context(), edit)
+		},
+	})
+	cmd.Flags().Var(terminal.NameFlag(&home, ""), "home", "the namespace that becomes database 0")
+	return cmd
+}
+
 func UserRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(term.AddYes(&cobra.Command{

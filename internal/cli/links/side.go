@@ -1,4 +1,4 @@
-// Package links has the commands that link namespaces with other clusters.
+// Package links has the commands that link namespaces with other clusters, or give them standbys there.
 package links
 
 import (

@@ -136,7 +136,7 @@ func writeCluster(w io.Writer, v *view.Cluster) {
 	orchestratorTable(v).WriteBelow(w)
 	if len(t.Namespaces) > 0 {
 		fmt.Fprintln(w)
-		view.WriteNamespaces(w, t.Namespaces[:min(shownNamespaces, len(t.Namespaces))])
+		view.WriteNamespaces(w, t, shownNamespaces, nil)
 		if more := len(t.Namespaces) - shownNamespaces; more > 0 {
 			fmt.Fprintf(w, "%s more: kvctl namespace ls\n", display.Plural(more, "namespace"))
 		}

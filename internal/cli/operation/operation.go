@@ -51,7 +51,7 @@ func Print(ctx context.Context, term *terminal.Terminal, cluster *connect.Connec
 	d := view.NewOperationDoc(t, &adminv1.ObservedOperation{Operation: op})
 	return term.Print(d, func(w io.Writer) {
 		size := fmt.Sprintf("%d %s", d.Moves, d.Steps())
-		if clusterstate.IsBackup(d.Kind) {
+		if view.CountsBytes(d.Kind) {
 			size = d.Share()
 		}
 		fmt.Fprintf(w, "operation %d, %s: %s; %s\n", d.ID, d.Title, d.State, size)
@@ -90,10 +90,13 @@ func Follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	d := view.NewOperationDoc(t, o)
 	if err := term.Print(d, func(w io.Writer) {
 		copied := ""
-		if !view.ChangesNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
+		if !view.ChangesNamespace(d.Kind) && !view.CountsBytes(d.Kind) {
 			copied = fmt.Sprintf(", %s copied", display.SizeText(d.MovedBytes))
 		}
 		fmt.Fprintf(w, "operation %d, %s: %s after %s; %s%s\n", d.ID, d.Title, d.State, display.MillisText(d.TookMs), d.Progress(), copied)
+		if d.Failure != "" {
+			fmt.Fprintln(w, d.Failure)
+		}
 	}); err != nil {
 		return err
 	}
@@ -183,9 +186,11 @@ func progressText(o *adminv1.ObservedOperation, speed *rateEstimator) string {
 	if all > 0 {
 		share = float64(done) / float64(all)
 	}
-	if clusterstate.IsBackup(op.GetKind()) {
-		d := view.NewOperationDoc(nil, o)
-		return fmt.Sprintf("operation %d  %s  %s", op.GetId(), op.GetTitle(), d.Share())
+	if view.CountsBytes(op.GetKind()) {
+		if waits != "" {
+			waits = "  waits: " + waits
+		}
+		return fmt.Sprintf("operation %d  %s  %s%s", op.GetId(), op.GetTitle(), view.NewOperationDoc(nil, o).Share(), waits)
 	}
 	text := fmt.Sprintf("operation %d  %s  %d of %d moves  %s", op.GetId(), terminal.BarOf(share, terminal.BarWidth), done, all, display.SizeText(bytes))
 	if view.ChangesNamespace(op.GetKind()) {

@@ -70,7 +70,7 @@ func Append(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 		Use:   "append KEY TEXT",
 		Short: "Add text to the end of a value, and print its length",
 		Long: `Adds TEXT to the end of the value of a key and prints how many bytes the value has then. A key
-without a value gets TEXT as its value. This needs a namespace that was created with --conditional.`,
+without a value gets TEXT as its value. This needs a namespace with --redis or --conditional.`,
 		Example: `  kvctl append log/17 'shipped;' -n orders`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return printNumber(cmd.Context(), term, cluster, f, func(ctx context.Context, c *client.Client) (client.Number, error) {

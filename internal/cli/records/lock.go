@@ -35,7 +35,7 @@ shows only when the command has ended.
 The environment of the command has KVASIR_LOCK_TOKEN: a number that is greater for each later
 holder. Pass it on with what the lock protects, and refuse lower numbers there.
 
-Locks need a conditional namespace: kvctl namespace create locks --conditional.`,
+Locks need a namespace with --redis or --conditional: see kvctl namespace set.`,
 		Example: `  kvctl lock report -n locks -- ./make-report.sh
   kvctl lock report -n locks --wait 10s -- sh -c 'echo I have number $KVASIR_LOCK_TOKEN'`,
 		Args: func(cmd *cobra.Command, args []string) error {

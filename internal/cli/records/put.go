@@ -36,7 +36,7 @@ output shows the version that was written, and how many of the key's N replicas 
 answer came. The other replicas receive it in the background.
 
 With --if-absent, --if-present or --if-version, nothing is written unless the condition is met, and
-the exit code is 5. This needs a namespace that was created with --conditional.`,
+the exit code is 5. This needs a namespace with --redis or --conditional.`,
 		Example: `  kvctl put greeting hello
   kvctl put photo @photo.jpg -w all
   pg_dump shop | gzip | kvctl put backup -

@@ -28,41 +28,41 @@ func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobr
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a namespace",
-		Long: `Creates a namespace. The defaults are N=3, or the number of data nodes if there are fewer; W and R
-quorum; read repair blocking, with chance 0; hints on; no TTL; reporting off; audit off;
-feed off.
+		Long: `Creates a namespace of one of two kinds. kvctl namespace set converts it later, while it serves.
 
-With --conditional, a write can depend on what is stored: kvctl put --if-absent, kvctl incr, and
-locks in the client library. Each write then is a round of consensus among the key's replicas, and
-all reads are linearizable. W and R are always quorum. This cannot be changed later. A round takes
+A plain one has the fastest puts and gets, and the last write wins. The defaults are N=3, or the
+number of data nodes if there are fewer; W and R quorum; read repair blocking, with chance 0; hints
+on; no TTL; reporting off; audit off; feed off.
+
+One with --redis can do everything: counters, locks, transactions, watches, and the hashes, sets,
+lists, sorted sets and streams of Redis. It is short for --conditional --partition none --feed 10m.
+For programs that use {tags}, add --partition tag, which spreads them over the cluster. For a cache,
+add --max-bytes SIZE --when-full evict; its feed then has no values.
+
+With --conditional alone, a write can depend on what is stored, and reads are linearizable. Each
+write is a round of consensus among the key's replicas, so W and R are always quorum. A round takes
 two round trips, or one while the key is busy. The latter is on once all processes support it, and
 older versions can then no longer join the cluster; --one-round-trip off prevents that.
 
 With --partition, keys that belong together share a vnode, so a scan of them asks only that one. In
-a conditional namespace, a transaction or script within a partition takes one round. The rule cannot
-be changed later:
+a conditional namespace, a transaction or script within a partition takes one round:
 
   key          each key is a partition by itself
   prefix:/:2   the key up to its second /, such as user/42/ of user/42/cart
   tag          the part in braces, as in Redis Cluster: 42 of user:{42}:cart
   none         the whole namespace is one partition
 
-With --redis, the namespace behaves as one Redis database, with hashes, sets, lists, sorted sets and
-streams. It is short for --conditional --partition none --feed 10m; backups and keyspace events need
-the feed. For programs that use {tags}, add --partition tag, which spreads them over the cluster.
-For a cache, add --max-bytes SIZE --when-full evict; its feed then has no values.
-
 With --database-0 the namespace is conditional, too, and becomes database 0 for clients of Redis, so
 that they can use INCR, SET NX, EXPIRE and locks without a SELECT. What they have stored in the
-namespace that was database 0 stays there. Users who have a home keep it (kvctl user show).
+namespace that was database 0 stays there. Users who have a home keep it (kvctl user set).
 With both flags, it also has the databases 1 to 15, except where a namespace has that number as its
 name, and max_value_bytes rises from its default to 16MiB.
 
 A new namespace playground replaces the one of kvctl dev, as long as that has no records.`,
 		Example: `  kvctl namespace create orders
   kvctl namespace create events --n 5 --w 40% --r one --read-repair async --ttl 7d
-  kvctl namespace create accounts --conditional
-  kvctl namespace create carts --conditional --partition prefix:/:2
+  kvctl namespace create accounts --redis
+  kvctl namespace create carts --redis --partition prefix:/:2
   kvctl namespace create shop --feed 24h
   kvctl namespace create redis --redis --database-0`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -71,7 +71,7 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 				if !cmd.Flags().Changed("partition") {
 					rule = "none"
 				} else if rule == "key" {
-					return terminal.Usagef("--redis cannot be combined with --partition key: with tag, each key without a tag is a partition by itself")
+					return errRedisByKey
 				}
 				settings.FeedMs = cmp.Or(settings.FeedMs, new(uint64(redisFeed.Milliseconds())))
 				if settings.GetEvict() && settings.GetFeedMs() > 0 && !cmd.Flags().Changed("feed") { // it would be larger than the cache

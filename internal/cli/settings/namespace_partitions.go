@@ -23,7 +23,7 @@ func NamespacePartitions(term *terminal.Terminal, cluster *connect.Connection) *
 	cmd := &cobra.Command{
 		Use:   "partitions",
 		Short: "List the largest and the busiest partitions",
-		Long: `Lists the largest and the busiest partitions of all namespaces that were created with --partition.
+		Long: `Lists the largest and the busiest partitions of all namespaces that have a partition rule.
 
 Sizes are estimates for one replica, which the nodes make in the background. They include deleted
 records until these are collected. At max_partition_bytes (kvctl config show), a partition takes no

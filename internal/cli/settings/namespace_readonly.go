@@ -43,7 +43,7 @@ func settleReadOnly(ctx context.Context, term *terminal.Terminal, cluster *conne
 			}
 			r.ResumeToken, progressed, failure = resp.GetResumeToken(), time.Now(), nil
 			continue
-		case e.Refused() || e.Reason == "NAMESPACE_CHANGED":
+		case e.Refused() || e.Reason == kverror.ReasonNamespaceChanged:
 			return e
 		case failure == nil || e.Reason != kverror.ReasonNotSent && e.Reason != kverror.ReasonDeadline: // a node that answers knows more
 			failure = e

@@ -18,10 +18,17 @@ func NamespaceSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 	f := &namespaceFlags{}
 	var ifEpoch uint64
 	var allowEventual, wait bool
+	kind := &conversion{term: term, cluster: cluster}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change the settings of a namespace",
 		Long: `Changes the given settings, and keeps the others.
+
+--redis, --conditional and --partition give the namespace another kind, as in kvctl namespace create.
+An operation copies its records while it serves, and then holds its requests for about a second.
+The command waits for that. The disks need room for the copy, and the switch needs every node. The
+former records stay in NAME-before until you drop that. --dry-run tells what would change: room,
+time, the largest partitions, and the commands of Redis that would cross partitions.
 
 Changing N starts an operation (see kvctl operation) that adds or removes one replica of each key at
 a time, while reads and writes continue; --wait shows its progress. If W and R are counts, strong
@@ -48,7 +55,7 @@ versions, and takes less space. The setting max_feed_bytes limits the logs of ea
 
 With --read-only, all writes are refused until --read-only=false. The command needs every node that
 has slots, and compares the keys of all replicas. Once it has succeeded, a backup or export has
-every acknowledged write. Records still expire. To move a namespace, see kvctl namespace swap.
+every acknowledged write. Records still expire.
 
 With --one-round-trip on, a node that keeps writing a key or partition of a conditional namespace
 needs one round trip to the replicas instead of two. Older versions of Kvasir can then no longer
@@ -62,7 +69,9 @@ and then refused. Older versions of Kvasir can no longer join a cluster that has
 
 --if-changed-epoch protects against changes by others: the change is refused, with exit code 5,
 unless the namespace was last changed in that epoch (see kvctl namespace show).`,
-		Example: `  kvctl namespace set orders --w all --r one
+		Example: `  kvctl namespace set default --redis
+  kvctl namespace set jobs --partition tag --dry-run
+  kvctl namespace set orders --w all --r one
   kvctl namespace set orders --hints off --read-repair off
   kvctl namespace set orders --ttl 30d --if-changed-epoch 12
   kvctl namespace set orders --n 5 --wait
@@ -74,8 +83,13 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			r := &adminv1.UpdateNamespaceRequest{
 				Name: args[0], Settings: f.settings(cmd), IfChangedEpoch: ifEpoch, AllowEventual: allowEventual,
 			}
+			if converts, err := kind.parse(cmd, args[0], r); err != nil {
+				return err
+			} else if converts {
+				return kind.run(cmd.Context(), r, wait || !cmd.Flags().Changed("wait"))
+			}
 			if proto.Size(r.GetSettings()) == 0 {
-				return terminal.Usagef("no setting is given: want at least one of --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
+				return terminal.Usagef("no setting is given: want at least one of --redis, --conditional, --partition, --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
 					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values, --read-only, " +
 					"--one-round-trip, --proposer-region, --max-bytes, --when-full, --max-rate-per-node")
 			}
@@ -99,9 +113,10 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 		},
 	}
 	f.add(cmd)
+	kind.addFlags(cmd)
 	cmd.Flags().BoolVar(&f.readOnly, "read-only", false, "refuse all writes; --read-only=false allows them again")
 	cmd.Flags().BoolVar(&allowEventual, "allow-eventual", false, "with --n: allow that strong reads become weaker")
-	cmd.Flags().BoolVar(&wait, "wait", false, "with --n, --w or --r: "+operation.WaitWords)
+	cmd.Flags().BoolVar(&wait, "wait", false, "with --n, --w or --r: "+operation.WaitWords+"; a conversion does unless it is --wait=false")
 	cmd.Flags().Uint64Var(&ifEpoch, "if-changed-epoch", 0, "refuse the change unless the namespace was last changed in this epoch; 0 for any")
 	return cmd
 }

@@ -1,8 +1,11 @@
 package settings
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -13,19 +16,46 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	"google.golang.org/grpc"
 )
 
 func NamespaceLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Short: "List the namespaces", Example: "  kvctl namespace ls -o json",
+		Use: "ls", Short: "List the namespaces, with their kinds and sizes", Example: "  kvctl namespace ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			t, err := cluster.Topology(cmd.Context())
 			if err != nil {
 				return err
 			}
-			return term.Print(view.NamespaceDocs(t), func(w io.Writer) { view.WriteNamespaces(w, t.Namespaces) })
+			sizes, docs := sizesOf(cmd.Context(), cluster, t), view.NamespaceDocs(t)
+			for i, ns := range t.Namespaces {
+				if docs[i] = append(docs[i], "database_0", ns.Name == t.Database0()); sizes != nil {
+					docs[i] = append(docs[i], "size_bytes", sizes[ns.ID].Bytes)
+				}
+			}
+			return term.Print(docs, func(w io.Writer) { view.WriteNamespaces(w, t, len(t.Namespaces), sizes) })
 		},
 	}
+}
+
+// sizeTimeout is how long a node may take to say what it holds.
+const sizeTimeout = 2 * time.Second
+
+// sizesOf returns the sizes of all namespaces. It is nil if the user may not operate the cluster, or if some vnode has no replica that answers.
+func sizesOf(ctx context.Context, cluster *connect.Connection, t *topology.Topology) map[uint32]view.NamespaceSize {
+	nodes := connect.Unanswered[*adminv1.GetNodeUseResponse](t, func(n *topology.Node) bool { return n.Role == topology.Data })
+	err := connect.AskAll(ctx, cluster, nodes, sizeTimeout, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.GetNodeUseResponse, error) {
+		return adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
+	})
+	var uses []*adminv1.GetNodeUseResponse
+	answered := map[uint64]bool{}
+	for _, n := range nodes {
+		uses, answered[n.Incarnation] = append(uses, n.Answer), n.Err == nil
+	}
+	if err != nil || !t.Formed() || slices.Min(t.LiveReplicas(t.LargestN(), func(node uint64) bool { return answered[node] })) == 0 {
+		return nil
+	}
+	return view.SizesOf(uses)
 }
 
 func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -62,6 +92,7 @@ func namespaceFields(ns *topology.Namespace) []string {
 	}
 	out := []string{
 		"name", ns.Name,
+		"kind", ns.KindText(),
 		"N", replicas,
 		"W", writes,
 		"R", display.QuorumText(ns.R, ns.N) + " must answer a read",
@@ -79,6 +110,9 @@ func namespaceFields(ns *topology.Namespace) []string {
 	}
 	if ns.ReadOnly {
 		out = append(out, "read-only", "yes: writes are refused")
+	}
+	if ns.Standby.Role != topology.Unpaired {
+		out = append(out, "role", fmt.Sprintf("%s, paired with cluster %s (see kvctl standby ls)", ns.Standby.Role, ns.Standby.Peer))
 	}
 	if ns.Conditional {
 		out = append(out, "conditional", "yes: a write can depend on what is stored (kvctl put --if-absent, kvctl incr)")

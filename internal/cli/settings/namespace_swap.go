@@ -26,16 +26,13 @@ func NamespaceSwap(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 		Long: `Exchanges the names of two namespaces, in one epoch: who reads and writes NAME then uses the records
 and settings of OTHER. The rights of users stay with the names. Do it again to go back.
 
-A swap copies nothing. To move records to a namespace of another kind without losing writes, make
-their namespace read-only before you copy it, as in the example.
+A swap copies nothing. To give a namespace another kind, use kvctl namespace set.
 
-A swap counts as such a move if one namespace is read-only, or if the two share a key and differ in
+A swap counts as a move of records if one namespace is read-only, or if the two share a key and differ in
 --conditional or --partition. It then compares all records first, and is refused if they differ.
 Any other swap, such as a return to a backup, only warns of the writes that it leaves behind.`,
-		Example: `  kvctl namespace set orders --read-only
-  kvctl backup create /mnt/backups -n orders
-  kvctl backup restore /mnt/backups -n orders --conditional --partition tag --as orders-new
-  kvctl namespace swap orders orders-new`,
+		Example: `  kvctl backup restore /mnt/backups -n orders --as orders-restored
+  kvctl namespace swap orders orders-restored`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			v, err := connect.Fetch(ctx, cluster) // from the leader: a node may not know of a namespace that was just restored

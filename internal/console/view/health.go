@@ -51,6 +51,8 @@ type HealthDoc struct {
 	Links []LinkDoc `json:"links,omitempty"`
 	// Provisioner says what that of Kubernetes waits for, or cannot do. It does not change the status.
 	Provisioner []string `json:"provisioner,omitempty"`
+	// Standbys has a sentence for each one that is far behind.
+	Standbys []string `json:"standbys,omitempty"`
 	// BackupProblems say what is wrong with the regular backups. They do not change the status.
 	BackupProblems []string             `json:"backup_problems"`
 	Namespaces     []NamespaceHealthDoc `json:"namespaces"`
@@ -85,14 +87,16 @@ func (v *Cluster) Assess() HealthDoc {
 	for _, c := range v.Conditions {
 		if c.GetKind() == clusterstate.ConditionProvision {
 			d.Provisioner = strings.Split(c.GetText(), "\n")
+		} else if c.GetKind() == clusterstate.ConditionStandby {
+			d.Standbys = strings.Split(c.GetText(), "\n")
 		}
 	}
-	d.remarks = append(d.remarks, d.Provisioner...)
+	d.remarks = slices.Concat(d.remarks, d.Provisioner, d.Standbys)
 	d.Namespaces = NamespaceHealth(v.Topology, availability)
 	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 || slices.ContainsFunc(d.Links, LinkDoc.Interrupted) {
 		d.Status = HealthDegraded
 	}
-	if slices.ContainsFunc(d.Links, LinkDoc.FarBehind) || slices.ContainsFunc(d.Troubles, troubleDoc.full) {
+	if slices.ContainsFunc(d.Links, LinkDoc.FarBehind) || len(d.Standbys) > 0 || slices.ContainsFunc(d.Troubles, troubleDoc.full) {
 		d.Status = HealthDegraded
 	}
 	if !v.Topology.Formed() || len(d.Failures()) > 0 {

@@ -1,9 +1,12 @@
 package view
 
 import (
+	"slices"
+	"cmp"
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/console/display"
@@ -51,6 +54,7 @@ func NamespaceDoc(ns *topology.Namespace) display.Object {
 		"audit", ns.Audit.String(), "conditional", ns.Conditional, "partition", ns.Partition.String(),
 		"feed_ms", ns.Feed.Keep.Milliseconds(), "feed_values", ns.Feed.On() && !ns.Feed.KeysOnly, "read_only,omitempty", ns.ReadOnly,
 		"one_round_trip,omitempty", ns.OneRoundTrip, "proposer_region,omitempty", ns.ProposerRegion,
+		"kind", ns.KindText(), "standby_role,omitempty", ns.Standby.Role.String(), "standby_peer,omitempty", ns.Standby.Peer,
 		"max_bytes,omitempty", ns.Limits.MaxBytes, "evicts,omitempty", ns.Limits.Evict, "max_rate_per_node,omitempty", ns.Limits.MaxRatePerNode,
 	}
 }
@@ -63,27 +67,69 @@ func ReadsText(ns *topology.Namespace) string {
 	return ns.StrengthText()
 }
 
-func WriteNamespaces(w io.Writer, all []topology.Namespace) {
-	t := display.NewTable("NAME", ">N", "W", "R", "READS", "READ REPAIR", "HINTS", "TTL", "REPORTING")
-	starred := false
-	for i := range all {
-		ns := &all[i]
-		reads := ReadsText(ns)
+// NamespaceSize is about how much one replica of a namespace has.
+type NamespaceSize struct{ Keys, Bytes uint64 }
+
+// SizesOf adds up what some nodes hold, by namespace. Of the replicas of a vnode, the largest counts.
+func SizesOf(nodes []*adminv1.GetNodeUseResponse) map[uint32]NamespaceSize {
+	largest, sizes := map[[2]uint32]NamespaceSize{}, map[uint32]NamespaceSize{}
+	for _, use := range nodes {
+		for _, v := range use.GetVnodes() {
+			place := [2]uint32{v.GetNamespaceId(), v.GetVnode()}
+			largest[place] = NamespaceSize{max(largest[place].Keys, v.GetKeys()), max(largest[place].Bytes, v.GetBytes())}
+		}
+	}
+	for place, s := range largest {
+		sizes[place[0]] = NamespaceSize{sizes[place[0]].Keys + s.Keys, sizes[place[0]].Bytes + s.Bytes}
+	}
+	return sizes
+}
+
+// NamespaceNotes returns phrases about the part that a namespace plays in its cluster.
+func NamespaceNotes(t *topology.Topology, ns *topology.Namespace) (notes []string) {
+	if ns.Name == t.Database0() {
+		notes = append(notes, "database 0")
+	}
+	if of := t.NamespaceByID(ns.Replaces); of != nil {
+		notes = append(notes, "is being filled to replace "+of.Name)
+	} else if t.Replacement(ns.ID) != nil && !ns.IsCopy() {
+		notes = append(notes, "is being converted")
+	}
+	if ns.Standby.Role == topology.Primary {
+		notes = append(notes, "has a standby in "+ns.Standby.Peer)
+	} else if ns.Standby.Role != topology.Unpaired {
+		notes = append(notes, "standby of "+ns.Standby.Peer)
+	}
+	return notes
+}
+
+// WriteNamespaces writes a table of the first namespaces. Without sizes, it lacks that column.
+func WriteNamespaces(w io.Writer, t *topology.Topology, first int, sizes map[uint32]NamespaceSize) {
+	columns := []string{"NAME", "KIND", ">N", "W", "R", "READS", "TTL", "FEED", "NOTES"}
+	if sizes != nil {
+		columns = slices.Insert(columns, 2, ">SIZE")
+	}
+	tab, starred := display.NewTable(columns...), false
+	for i := range min(first, len(t.Namespaces)) {
+		ns := &t.Namespaces[i]
+		reads, writes, feed := ReadsText(ns), display.QuorumText(ns.W, ns.N), "off"
 		if ns.Strength() == quorum.StrongWhileNotReplaced {
 			reads, starred = "strong*", true
 		}
-		repair := ns.ReadRepair.String()
-		if ns.RepairChance > 0 {
-			repair += " " + ChanceText(ns.RepairChance)
-		}
-		writes := display.QuorumText(ns.W, ns.N)
-		if ns.ReadOnly {
+		if !ns.Writable() {
 			writes = "read-only"
 		}
-		t.Add(ns.Name, ns.N, writes, display.QuorumText(ns.R, ns.N), reads,
-			repair, display.OnOff(ns.Hints), TTLText(ns.TTL), ns.Reporting.Policy)
+		if ns.Feed.On() {
+			feed = display.DurationText(ns.Feed.Keep)
+		}
+		notes := cmp.Or(strings.Join(NamespaceNotes(t, ns), ", "), "-")
+		row := []any{ns.Name, ns.KindText(), ns.N, writes, display.QuorumText(ns.R, ns.N), reads, TTLText(ns.TTL), feed, notes}
+		if sizes != nil {
+			row = slices.Insert(row, 2, any(display.SizeText(sizes[ns.ID].Bytes)))
+		}
+		tab.Add(row...)
 	}
-	t.Write(w)
+	tab.Write(w)
 	if starred {
 		fmt.Fprintf(w, "\n* %s\n", quorum.StrongWhileNotReplaced)
 	}

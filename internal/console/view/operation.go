@@ -27,8 +27,10 @@ type OperationDoc struct {
 	EndedAt      *string `json:"ended_at"`
 	TookMs       int64   `json:"took_ms"`
 	// WaitsFor is what the operation as a whole waits for.
-	WaitsFor string        `json:"waits_for,omitempty"`
-	Moving   []progressDoc `json:"moving"`
+	WaitsFor string `json:"waits_for,omitempty"`
+	// Failure is why it has given up.
+	Failure string        `json:"failure,omitempty"`
+	Moving  []progressDoc `json:"moving"`
 	// Backups and restores have these, as far as they are known.
 	TotalBytes uint64 `json:"total_bytes,omitempty"`
 	SentBytes  uint64 `json:"sent_bytes,omitempty"`
@@ -52,7 +54,7 @@ func NewOperationDoc(t *topology.Topology, o *adminv1.ObservedOperation) *Operat
 		ID: op.GetId(), Kind: op.GetKind(), Title: op.GetTitle(), State: clusterstate.OperationState(op.GetState()).String(),
 		Moves: len(op.GetMoves()), MovesDone: MovesDone(op), MovedRecords: op.GetMovedRecords(), MovedBytes: op.GetMovedBytes(),
 		StartedAt: display.TimeDoc(op.GetStartedMs()), EndedAt: display.OptionalTime(op.GetEndedMs()), Moving: []progressDoc{},
-		TotalBytes: o.GetTotalBytes(), SentBytes: o.GetSentBytes(),
+		TotalBytes: o.GetTotalBytes(), SentBytes: o.GetSentBytes(), Failure: op.GetFailure(),
 	}
 	end := cmp.Or(int64(op.GetEndedMs()), time.Now().UnixMilli())
 	d.TookMs = max(0, end-int64(op.GetStartedMs()))
@@ -68,7 +70,7 @@ func NewOperationDoc(t *topology.Topology, o *adminv1.ObservedOperation) *Operat
 	for _, p := range o.GetMoving() {
 		m := p.GetMove()
 		if m.GetTo() == 0 {
-			d.WaitsFor = p.GetWaitsFor()
+			d.WaitsFor, d.LeftMs = p.GetWaitsFor(), 0
 			continue
 		}
 		d.Moving = append(d.Moving, progressDoc{
@@ -114,6 +116,11 @@ func ChangesNamespace(kind string) bool {
 	return kind == clusterstate.KindReplicas || kind == clusterstate.KindQuorums
 }
 
+// CountsBytes reports whether the progress of operations of a kind is in bytes, and not in moves.
+func CountsBytes(kind string) bool {
+	return clusterstate.IsBackup(kind) || kind == clusterstate.KindConvert
+}
+
 func MovesDone(op *topologyv1.Operation) (n int) {
 	for _, m := range op.GetMoves() {
 		if m.GetDone() {
@@ -126,7 +133,7 @@ func MovesDone(op *topologyv1.Operation) (n int) {
 // Share says how much of a backup or restore is done.
 func (d *OperationDoc) Share() string {
 	text := display.SizeText(d.MovedBytes)
-	if d.TotalBytes > 0 {
+	if d.TotalBytes > d.MovedBytes && d.EndedAt == nil || d.TotalBytes > 0 && d.Kind != clusterstate.KindConvert {
 		text += " of about " + display.SizeText(d.TotalBytes)
 	}
 	if d.LeftMs > 0 {
@@ -137,7 +144,7 @@ func (d *OperationDoc) Share() string {
 
 // Progress says how much of an operation is done.
 func (d *OperationDoc) Progress() string {
-	if clusterstate.IsBackup(d.Kind) {
+	if CountsBytes(d.Kind) {
 		return d.Share()
 	}
 	return fmt.Sprintf("%d of %d %s", d.MovesDone, d.Moves, d.Steps())
@@ -160,17 +167,20 @@ func (d *OperationDoc) Write(w io.Writer) {
 		"what", d.Title,
 		"state", d.State,
 	}
-	if clusterstate.IsBackup(d.Kind) {
+	if CountsBytes(d.Kind) {
 		pairs = append(pairs, "done", d.Share())
 	} else {
 		pairs = append(pairs, d.Steps(), fmt.Sprintf("%d of %d done", d.MovesDone, d.Moves))
 	}
-	if !ChangesNamespace(d.Kind) && !clusterstate.IsBackup(d.Kind) {
+	if !ChangesNamespace(d.Kind) && !CountsBytes(d.Kind) {
 		pairs = append(pairs, "copied", fmt.Sprintf("%s, %s", display.SizeText(d.MovedBytes), display.Plural(d.MovedRecords, "record")))
 	}
 	pairs = append(pairs, "took", display.MillisText(d.TookMs))
 	if d.WaitsFor != "" {
 		pairs = append(pairs, "waits for", d.WaitsFor)
+	}
+	if d.Failure != "" {
+		pairs = append(pairs, "failure", d.Failure)
 	}
 	display.Fields(w, pairs...)
 	tab := display.NewTable(">VNODE", ">SLOT", "FROM", "TO", "PHASE", ">COPIED", "WAITS FOR")
@@ -189,7 +199,7 @@ func WriteOperations(w io.Writer, docs []*OperationDoc) {
 	for _, d := range docs {
 		moves, copied, what := fmt.Sprintf("%d/%d", d.MovesDone, d.Moves), display.SizeText(d.MovedBytes), d.Title
 		switch {
-		case clusterstate.IsBackup(d.Kind):
+		case CountsBytes(d.Kind):
 			moves = "-"
 			if d.EndedAt == nil {
 				what += ": " + d.Share()

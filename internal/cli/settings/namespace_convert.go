@@ -1,0 +1,142 @@
+package settings
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/operation"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// conversion is the part of kvctl namespace set that gives a namespace another kind.
+type conversion struct {
+	term    *terminal.Terminal
+	cluster *connect.Connection
+	request adminv1.ConvertNamespaceRequest
+	redis   bool
+	observe time.Duration
+	// old is the namespace in t, and wanted is what it becomes.
+	t           *topology.Topology
+	old, wanted *topology.Namespace
+}
+
+func (c *conversion) addFlags(cmd *cobra.Command) {
+	l := cmd.Flags()
+	l.BoolVar(&c.redis, "redis", false, "convert it so that it can do everything; a partition rule stays")
+	l.BoolVar(&c.request.Conditional, "conditional", false, "convert it so that writes can have conditions")
+	l.StringVar(&c.request.Partition, "partition", "", "convert it to another `RULE`: key, prefix:SEPARATOR:COUNT, tag or none")
+	l.BoolVar(&c.request.DryRun, "dry-run", false, "tell what a conversion would change, and change nothing")
+	l.Var(terminal.DurationFlag(&c.observe, 10*time.Second, time.Second), "observe", "with --dry-run: how long to observe the commands of Redis")
+}
+
+// parse reports whether the flags ask for a conversion. others has the other settings.
+func (c *conversion) parse(cmd *cobra.Command, name string, others *adminv1.UpdateNamespaceRequest) (bool, error) {
+	r, set := &c.request, others.GetSettings()
+	r.Name = name
+	switch converts := c.redis || r.Conditional || r.Partition != ""; {
+	case cmd.Flags().Changed("conditional") && !r.Conditional:
+		set.Conditional = new(false) // the cluster says why that cannot be
+		return false, nil
+	case r.DryRun && (!converts || proto.Size(set) > 0):
+		return false, terminal.Usagef("--dry-run is only for --redis, --conditional and --partition: leave the other settings out")
+	case c.redis && r.Partition == "key":
+		return false, errRedisByKey
+	case converts && (set.N != nil || set.WriteQuorum != nil || set.ReadQuorum != nil || set.GetReadOnly() || set.OneRoundTrip != nil || set.ProposerRegion != nil):
+		return false, terminal.Usagef("a conversion cannot be combined with --n, --w, --r, --read-only, --one-round-trip or --proposer-region: run one command after the other")
+	default:
+		return converts, nil
+	}
+}
+
+var errRedisByKey = terminal.Usagef("--redis cannot be combined with --partition key: with tag, each key without a tag is a partition by itself")
+
+func (c *conversion) run(ctx context.Context, others *adminv1.UpdateNamespaceRequest, wait bool) error {
+	dryRun := c.request.DryRun
+	if err := c.ask(ctx); err != nil {
+		return err
+	}
+	if others.GetIfChangedEpoch() != 0 || proto.Size(others.GetSettings()) > 0 {
+		if _, err := c.cluster.Leader().UpdateNamespace(ctx, others); err != nil {
+			return err
+		}
+	}
+	if c.old.Conditional == c.wanted.Conditional && c.old.Partition == c.wanted.Partition {
+		return c.keepKind(ctx, dryRun, others.GetSettings().FeedMs != nil)
+	}
+	f := c.newForecast(ctx)
+	if dryRun {
+		return f.print(ctx)
+	}
+	if err := f.check(ctx); err != nil && c.t.Replacement(c.old.ID) == nil {
+		return err
+	}
+	for _, warning := range f.changes() {
+		c.term.Warn("%s", warning)
+	}
+	c.request.DryRun, c.request.TotalBytes, c.request.Feed = false, f.bytes, c.redis && others.GetSettings().FeedMs == nil
+	resp, err := c.cluster.Leader().ConvertNamespace(ctx, &c.request)
+	if err != nil || resp.GetOperation() == nil { // another command has been faster
+		return err
+	}
+	if err := operation.Print(ctx, c.term, c.cluster, resp.GetOperation(), wait); err != nil || !wait {
+		return err
+	}
+	return c.awaitNodes(ctx)
+}
+
+// ask learns what the namespace is, and what it would become.
+func (c *conversion) ask(ctx context.Context) (err error) {
+	r := &c.request
+	if c.t, err = c.cluster.FormedTopology(ctx); err != nil {
+		return err
+	}
+	if c.old, err = connect.NamespaceOf(c.t, r.Name); err != nil {
+		return err
+	}
+	if r.Conditional, r.Feed, r.DryRun = r.Conditional || c.redis, c.redis, true; c.redis && r.Partition == "" && !c.old.Partition.Groups() {
+		r.Partition = "none"
+	}
+	resp, err := c.cluster.Leader().ConvertNamespace(ctx, r)
+	if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
+		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "the cluster runs an older version of Kvasir, which cannot convert namespaces: upgrade all of its processes first")
+	} else if err != nil {
+		return err
+	}
+	wanted, err := topology.NamespaceFromProto(resp.GetNamespace())
+	c.wanted = &wanted
+	return err
+}
+
+// keepKind is for a namespace that needs no conversion. It may still lack the feed of --redis.
+func (c *conversion) keepKind(ctx context.Context, dryRun, feedGiven bool) error {
+	if !c.redis || c.old.Feed.On() || dryRun || feedGiven {
+		return printChanged(c.term, "no conversion is needed for", c.wanted.Proto(), c.t.Epoch, nil, nil)
+	}
+	set := &adminv1.NamespaceSettings{FeedMs: new(uint64(redisFeed.Milliseconds())), FeedValues: new(!c.old.Limits.Evict)}
+	resp, err := c.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: c.old.Name, Settings: set})
+	if err != nil {
+		return err
+	}
+	return printChanged(c.term, "changed", resp.GetNamespace(), resp.GetEpoch(), resp.GetWarnings(), nil)
+}
+
+// awaitNodes returns when the nodes know of the switch, and says what is left to do.
+func (c *conversion) awaitNodes(ctx context.Context) error {
+	v, err := connect.FetchSettled(ctx, c.cluster)
+	if err != nil {
+		return fmt.Errorf("the namespace is converted, but the cluster does not answer: %w", err)
+	}
+	if before := v.Topology.NamespaceByID(c.old.ID); before != nil && before.Name != c.old.Name {
+		c.term.Sayf("the former records take room until you run: kvctl namespace drop %s", before.Name)
+	}
+	return nil
+}

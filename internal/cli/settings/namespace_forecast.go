@@ -1,0 +1,251 @@
+package settings
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// forecast is what a conversion would need and change.
+type forecast struct {
+	*conversion
+	// bytes is the size of one replica, or 0 if that is not known. records is set by scan.
+	bytes, records uint64
+	scanTook       time.Duration
+	// partitions has the sizes of the largest ones, which may be too small by up to slack.
+	partitions map[string]uint64
+	slack      uint64
+	// free is the least free space of a node, or 0 if that is not known.
+	free     uint64
+	freeNode string
+	// obstacles are sentences that say why the conversion would fail.
+	obstacles []string
+	observed  uint64
+	crossings []*adminv1.SampleCrossingsResponse_Crossing
+}
+
+func (c *conversion) newForecast(ctx context.Context) *forecast {
+	f := &forecast{conversion: c, bytes: sizesOf(ctx, c.cluster, c.t)[c.old.ID].Bytes}
+	if v, err := connect.Fetch(ctx, c.cluster); err == nil { // a user who only manages the namespace learns neither
+		for _, n := range v.All() {
+			if free := n.Status.GetDiskAvailableBytes(); n.Role == topology.Data && free > 0 && (f.free == 0 || free < f.free) {
+				f.free, f.freeNode = free, n.Name
+			}
+		}
+	}
+	return f
+}
+
+// room returns how much a node may need for the copy.
+func (f *forecast) room() uint64 {
+	share := f.bytes * uint64(f.old.N) / uint64(max(len(f.t.Members()), f.old.N))
+	if f.wanted.Partition == partition.None {
+		return f.bytes
+	}
+	return max(share, slices.Max(append(slices.Collect(maps.Values(f.partitions)), 0)))
+}
+
+// check returns an error if the conversion cannot succeed. It reads the records only if a partition may be too large.
+func (f *forecast) check(ctx context.Context) error {
+	if f.wanted.Partition.Groups() && f.bytes > uint64(f.t.Settings.MaxPartitionBytes) {
+		if err := f.scan(ctx); err != nil {
+			return err
+		}
+	}
+	return f.refusal()
+}
+
+func (f *forecast) refusal() error {
+	obstacles := f.obstacles
+	if f.free > 0 && f.room() > f.free/10*9 {
+		obstacles = append(obstacles, fmt.Sprintf("the copy needs about %s on a node, and %s has %s free: add nodes or disk space", display.SizeText(f.room()), f.freeNode, display.SizeText(f.free)))
+	}
+	if len(obstacles) == 0 {
+		return nil
+	}
+	return kverror.Errorf(codes.FailedPrecondition, topology.ReasonCannotConvert, "namespace %s cannot be converted: %s", f.old.Name, strings.Join(obstacles, "; "))
+}
+
+// changes returns sentences about what applications will notice.
+func (f *forecast) changes() (out []string) {
+	if f.wanted.Conditional && !f.old.Conditional && (f.old.W != quorum.Majority || f.old.R != quorum.Majority) {
+		out = append(out, fmt.Sprintf("W and R go from %s and %s to quorum, as in every conditional namespace", f.old.W, f.old.R))
+	}
+	if f.old.HasHeads() && f.wanted.Partition != partition.None {
+		out = append(out, "commands and scripts that use keys of several partitions become slower, and some fail: --dry-run shows which")
+	}
+	if f.old.Partition.Groups() && f.wanted.Partition != partition.None {
+		out = append(out, "a scan in reverse must then stay within one partition of the new rule")
+	}
+	return out
+}
+
+// maxCounted bounds the partitions whose sizes a scan keeps, as in the algorithm of Misra and Gries.
+const maxCounted = 100_000
+
+// scan reads all records, and finds the largest partitions and what does not fit.
+func (f *forecast) scan(ctx context.Context) error {
+	c, err := f.cluster.OpenClient(ctx, f.cluster.Timeout)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	f.term.Sayf("reading the records of namespace %s", f.old.Name)
+	began, unfit, owner := time.Now(), 0, []byte(nil)
+	f.bytes, f.partitions = 0, map[string]uint64{}
+	for r, err := range c.Scan(ctx, client.Range{}, client.Namespace(f.old.Name), client.Raw()) {
+		if err != nil {
+			return err
+		}
+		key, size := r.Key, uint64(len(r.Key)+len(r.Value))
+		if !f.old.HasHeads() || !partition.IsPage(key) {
+			f.records++
+		} else if _, number := partition.SplitPageKey(key); number == partition.OwnerPage {
+			key, owner = r.Value, r.Value
+		} else {
+			key = owner
+		}
+		if why := f.old.Unfit(f.wanted, r.Key, r.Value); why != "" {
+			if unfit++; unfit == 1 {
+				f.obstacles = append(f.obstacles, fmt.Sprintf("key %s %s", parse.Quote(string(key)), why))
+			}
+		}
+		if f.bytes += size; f.wanted.Partition.Groups() {
+			p, _ := f.wanted.Partition.Of(key)
+			f.count(string(p), size)
+		}
+	}
+	if f.scanTook = time.Since(began); unfit > 1 {
+		f.obstacles = append(f.obstacles, display.Plural(unfit-1, "further key")+" would be refused")
+	}
+	if largest := f.largest(); len(largest) > 0 && f.partitions[largest[0]] > uint64(f.t.Settings.MaxPartitionBytes) {
+		f.obstacles = append(f.obstacles, fmt.Sprintf("a partition would have %s, and max_partition_bytes is %s: choose a finer rule, as with --partition tag",
+			display.SizeText(f.partitions[largest[0]]), display.SizeText(uint64(f.t.Settings.MaxPartitionBytes))))
+	}
+	return nil
+}
+
+func (f *forecast) count(p string, size uint64) {
+	if f.partitions[p] += size; len(f.partitions) <= maxCounted {
+		return
+	}
+	median := slices.Sorted(maps.Values(f.partitions))[maxCounted/2]
+	maps.DeleteFunc(f.partitions, func(_ string, size uint64) bool { return size <= median })
+	f.slack += median
+}
+
+// largest returns the keys of the five largest partitions.
+func (f *forecast) largest() []string {
+	keys := slices.SortedFunc(maps.Keys(f.partitions), func(a, b string) int { return cmp.Or(cmp.Compare(f.partitions[b], f.partitions[a]), cmp.Compare(a, b)) })
+	return keys[:min(len(keys), 5)]
+}
+
+// sample has all nodes observe the commands of Redis. Only those that now share a partition can lose something.
+func (f *forecast) sample(ctx context.Context) error {
+	if !f.samples() {
+		return nil
+	}
+	f.term.Sayf("observing its commands for %s", display.DurationText(f.observe))
+	request := &adminv1.SampleCrossingsRequest{Namespace: f.old.Name, Partition: f.wanted.Partition.String(), DurationMs: uint32(f.observe.Milliseconds())}
+	nodes := connect.Unanswered[*adminv1.SampleCrossingsResponse](f.t, func(n *topology.Node) bool { return n.Role == topology.Data })
+	err := connect.AskAll(ctx, f.cluster, nodes, f.observe+f.cluster.Timeout, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.SampleCrossingsResponse, error) {
+		return adminv1.NewUsageServiceClient(cc).SampleCrossings(ctx, request)
+	})
+	for _, n := range nodes {
+		if n.Err != nil && err == nil {
+			err = fmt.Errorf("the commands at %s cannot be observed: %w", n.Name, n.Err)
+		}
+		f.observed += n.Answer.GetObserved()
+		for _, c := range n.Answer.GetCrossings() {
+			if i := slices.IndexFunc(f.crossings, func(o *adminv1.SampleCrossingsResponse_Crossing) bool {
+				return o.Command == c.Command && o.Failure == c.Failure
+			}); i >= 0 {
+				f.crossings[i].Count += c.Count
+			} else {
+				f.crossings = append(f.crossings, c)
+			}
+		}
+	}
+	slices.SortFunc(f.crossings, func(a, b *adminv1.SampleCrossingsResponse_Crossing) int {
+		return cmp.Or(cmp.Compare(b.Failure, a.Failure), cmp.Compare(b.Count, a.Count))
+	})
+	return err
+}
+
+func (f *forecast) samples() bool { return f.old.HasHeads() && f.wanted.Partition != partition.None }
+
+// times returns how long the conversion takes on an idle cluster, and on a busy one. The factors were measured against a scan.
+func (f *forecast) times() (idle, busy time.Duration) {
+	const switchTime, writeFactor, roundTime, restFactor = 8 * time.Second, 4, 200 * time.Microsecond, 5
+	work := writeFactor * f.scanTook
+	if f.wanted.Conditional && !f.wanted.HasHeads() {
+		work += time.Duration(f.records) * roundTime
+	}
+	return (switchTime + work).Round(time.Second), (switchTime + restFactor*work).Round(time.Second)
+}
+
+// print prints the forecast. The error says if the conversion would fail.
+func (f *forecast) print(ctx context.Context) error {
+	var both errgroup.Group
+	both.Go(func() error { return f.sample(ctx) })
+	if err := cmp.Or(f.scan(ctx), both.Wait()); err != nil {
+		return err
+	}
+	idle, busy := f.times()
+	partitions, crossings := display.NewTable("LARGEST PARTITIONS", ">SIZE"), display.NewTable("CROSSES PARTITIONS", ">TIMES", "AS WITH", "WOULD")
+	doc := display.Object{
+		"namespace", f.old.Name, "from", f.old.KindText(), "to", f.wanted.KindText(), "keys", f.records, "bytes", f.bytes, "room_per_node_bytes", f.room(),
+		"least_free_bytes,omitempty", f.free, "idle_ms", idle.Milliseconds(), "busy_ms", busy.Milliseconds(), "changes", f.changes(), "obstacles", f.obstacles,
+		"largest_partitions", display.Convert(f.largest(), func(p string) display.Object {
+			partitions.Add(cmp.Or(strings.TrimPrefix(parse.Quote(p), `""`), "(all keys)"), display.SizeText(f.partitions[p]))
+			return display.Object{"partition", p, "bytes", f.partitions[p], "uncertain_bytes,omitempty", f.slack}
+		}),
+		"observed_commands", f.observed, "crossings", display.Convert(f.crossings, func(c *adminv1.SampleCrossingsResponse_Crossing) display.Object {
+			keys, would := display.Convert(c.Keys, func(key []byte) string { return parse.Quote(string(key)) }), "work, but as a transaction, which is slower"
+			if c.Failure != "" {
+				would = "FAIL: " + c.Failure
+			}
+			crossings.Add(c.Command, display.CountText(c.Count), strings.Join(keys, " "), would)
+			return display.Object{"command", c.Command, "count", c.Count, "keys", keys, "failure,omitempty", c.Failure}
+		}),
+	}
+	return cmp.Or(f.term.Print(doc, func(w io.Writer) {
+		room := "about " + display.SizeText(f.room()) + " more on a node, until the former records are dropped"
+		if f.free > 0 {
+			room += fmt.Sprintf("; %s has least, with %s free", f.freeNode, display.SizeText(f.free))
+		}
+		fields := []string{
+			"namespace", fmt.Sprintf("%s, from %s to %s", f.old.Name, f.old.KindText(), f.wanted.KindText()),
+			"records", fmt.Sprintf("%s, %s", display.Plural(f.records, "key"), display.SizeText(f.bytes)), "room", room,
+			"time", fmt.Sprintf("about %s, or %s under load; requests then wait for about a second", display.DurationText(idle), display.DurationText(busy)),
+		}
+		for _, change := range f.changes() {
+			fields = append(fields, "changes", strings.TrimSuffix(change, ": --dry-run shows which"))
+		}
+		if f.samples() {
+			fields = append(fields, "observed", fmt.Sprintf("%s of Redis in %s; what runs less often is not shown", display.Plural(f.observed, "command"), display.DurationText(f.observe)))
+		}
+		display.Fields(w, fields...)
+		partitions.WriteBelow(w)
+		crossings.WriteBelow(w)
+	}), f.refusal())
+}
