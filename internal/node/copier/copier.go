@@ -128,6 +128,8 @@ type copier struct {
 	log   *redoLog
 	pages *pageMover
 	pace  pace
+	// aheadMs is the most by which the source's clock was seen to be ahead.
+	aheadMs int64
 
 	stopAt            atomic.Uint64
 	stopping, changed chan struct{}
@@ -156,6 +158,9 @@ func (s *Service) newCopier(ctx context.Context, r *adminv1.RunCopierRequest) (*
 	}
 	if c.target == nil || c.target.CopierTerm != c.term {
 		return nil, errOtherTerm
+	}
+	if r.GetSource() == nil { // a promotion, whose redo log is from a namespace of the same kind
+		c.source = c.target
 	}
 	if c.target.Replaces == 0 {
 		c.log = &redoLog{copier: c}

@@ -117,11 +117,11 @@ func (c *copier) readAhead(ctx context.Context) error {
 
 // follow applies the changes of the source, and scans it while there are none (rule 7).
 func (c *copier) follow(ctx context.Context) error {
-	if len(c.at.GetToken()) == 0 {
-		first, err := c.present(ctx)
-		if err != nil {
-			return err
-		}
+	first, err := c.present(ctx)
+	if err != nil {
+		return err
+	}
+	if c.aheadMs = c.aheadBy(&first, time.Now()); len(c.at.GetToken()) == 0 {
 		c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = first.Token, first.Timestamp })
 	}
 	group, ctx := errgroup.WithContext(ctx)
@@ -153,6 +153,11 @@ func (c *copier) follow(ctx context.Context) error {
 	return group.Wait()
 }
 
+// aheadBy returns by how much the source's clock is ahead at least. A watermark that has waited behind changes shows less.
+func (c *copier) aheadBy(w *client.Change, arrived time.Time) int64 {
+	return hlc.Timestamp(w.Now).Millis() - c.Clock.Now() + time.Since(arrived).Milliseconds()
+}
+
 // take applies a step, or adds it to the redo log.
 func (c *copier) take(ctx context.Context, s *step) (err error) {
 	logs := c.log != nil && !mutant.On("standby-without-log")
@@ -168,8 +173,8 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 	before := c.at.GetWatermark()
 	c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = w.Token, max(at.Watermark, w.Timestamp) })
 	if c.log != nil {
-		aheadMs := hlc.Timestamp(w.Now).Millis() - c.Clock.Now() + time.Since(s.arrived).Milliseconds()
-		if err := c.log.commit(ctx, before, aheadMs); err != nil {
+		c.aheadMs = max(c.aheadMs, c.aheadBy(w, s.arrived))
+		if err := c.log.commit(ctx, before, c.aheadMs); err != nil {
 			return err
 		}
 	}
