@@ -176,7 +176,9 @@ func (c *copier) awaitMoment(ctx context.Context, at hlc.Timestamp) error {
 
 // stopAt returns when the copier has stopped at such a moment, for the rest of its term.
 func (c *copier) stopAt(ctx context.Context, at hlc.Timestamp) (*adminv1.RunCopierResponse, error) {
-	_ = c.stream.Send(&adminv1.RunCopierRequest{StopAt: uint64(max(at, 1))}) // Recv has the error
+	if c.stream != nil { // or else await says why there is none
+		_ = c.stream.Send(&adminv1.RunCopierRequest{StopAt: uint64(max(at, 1))}) // Recv has the error
+	}
 	return c.await(ctx, (*adminv1.RunCopierResponse).GetStopped)
 }
 

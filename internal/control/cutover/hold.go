@@ -93,12 +93,17 @@ func (j *job) handOver(ctx context.Context, to successor) error {
 		return err
 	}
 	_, err = j.change(ctx, func(s *clusterstate.State, ns topology.Namespace) (*topologyv1.Command, error) {
-		if ns.Cutover != topology.Held || ns.ChangedEpoch != a.epoch { // rule 5
+		if !a.holds(ns) {
 			return nil, errOutdated
 		}
 		return to.commit(s, ns, final+1)
 	})
 	return err
+}
+
+// holds reports whether a namespace is still in the hold that the attempt has begun (rule 5).
+func (a *attempt) holds(ns topology.Namespace) bool {
+	return ns.Cutover == topology.Held && (ns.ChangedEpoch == a.epoch || mutant.On("switch-after-its-hold"))
 }
 
 // within returns late if a function has only run out of its time.

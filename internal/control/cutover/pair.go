@@ -197,7 +197,9 @@ func (r *Runner) Describe(s *clusterstate.State, ns *topology.Namespace) *adminv
 	if out.Moment != 0 {
 		out.MomentMs = uint64(wallMillis(s, out.Moment))
 	}
-	out.Problem = cmp.Or(known.unreachable, known.copier.GetStalled(), known.waitsFor)
+	if out.Problem = cmp.Or(known.copier.GetStalled(), known.waitsFor); ns.Standby.Role == topology.Following { // a promotion needs no peer
+		out.Problem = cmp.Or(known.unreachable, out.Problem)
+	}
 	if out.Copying = s.Topology.Replacement(ns.ID) != nil || out.Source == 0; out.Copying {
 		out.CopiedBytes = known.copier.GetCheckpoint().GetBytes()
 	}

@@ -50,7 +50,7 @@ func (s controlService) ConvertNamespace(ctx context.Context, r *adminv1.Convert
 		return nil, err
 	}
 	resp := &adminv1.ConvertNamespaceResponse{Namespace: wanted.Proto()}
-	if op := state.Conversion(wanted.ID); op != nil && !r.GetDryRun() {
+	if op := state.Conversion(wanted.ID); op != nil {
 		resp.Operation = op.Proto()
 	}
 	return resp, nil
