@@ -67,8 +67,8 @@ an orchestrator crashed. Conversions, backups and restores are operations, too.`
   kvctl operation abort 3`,
 			ring.OperationLs, ring.OperationShow, ring.OperationPause, ring.OperationResume, ring.OperationAbort),
 		connect.Parent("namespace", "Create, show, change and drop namespaces",
-			`A namespace is a set of keys with settings of its own. A plain one has the fastest puts and gets, with
-quorums that you choose. One with --redis can do everything: counters, locks, transactions and
+			`A namespace is a set of keys with settings of its own. A plain one has the fastest puts and gets,
+with quorums that you choose. One with --redis can do everything: counters, locks, transactions and
 collections. A plain one can become that while it serves.`, `  kvctl namespace ls
   kvctl namespace create shop --redis
   kvctl namespace create events --w one --r one

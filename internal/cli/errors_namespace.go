@@ -28,15 +28,13 @@ func withNamespaceAdvice(cluster *connect.Connection, cmd *cobra.Command, err er
 			meant = fmt.Sprintf("did you mean %q? If not, ", like)
 		}
 	}
-	if needsConditional(cmd) {
+	if name = parse.ShellWord(name); !needsPlain(cmd) {
 		name += " --redis"
 	}
 	return fmt.Errorf("%w: %screate it with kvctl namespace create %s", err, meant, name)
 }
 
-// needsConditional reports whether only a conditional namespace supports what a command was asked to do.
-func needsConditional(cmd *cobra.Command) bool {
-	flags := cmd.Flags()
-	return cmd.Name() == "incr" || cmd.Name() == "append" ||
-		flags.Changed("if-absent") || flags.Changed("if-present") || flags.Changed("if-version")
+// needsPlain reports whether only a plain namespace may do for a command.
+func needsPlain(cmd *cobra.Command) bool {
+	return cmd.Flags().Changed("w") || cmd.Name() == "bench" || cmd.HasParent() && cmd.Parent().Name() == "link"
 }

@@ -23,7 +23,7 @@ const maxRows = 100
 
 const unknown = "unknown"
 
-var errNoNamespace = errors.New("there is no namespace that you may use; an operator can create one with kvctl namespace create NAME")
+var errNoNamespace = errors.New("there is no namespace that you may use; an operator can create one with kvctl namespace create NAME --redis")
 
 type namespacesData struct {
 	// Rows are the first of Matching namespaces with the Filter in their names, of Count.

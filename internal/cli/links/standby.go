@@ -22,10 +22,10 @@ import (
 )
 
 // StandbyHelp is the help of kvctl standby.
-const StandbyHelp = `A standby is a read-only copy of a namespace of any kind in another cluster, about six seconds behind.
-A switch exchanges the roles and loses nothing. If the primary is lost, a promotion finds one moment
-of it, with whole transactions. The other cluster is named by its context: see kvctl context. You need
-the right operate in both.`
+const StandbyHelp = `A standby is a read-only copy of a namespace of any kind in another cluster, about six seconds
+behind. A switch exchanges the roles and loses nothing. If the primary is lost, a promotion finds
+one moment of it, with whole transactions. The other cluster is named by its context: see kvctl
+context. You need the right operate in both.`
 
 // standbyCommand returns a command that is about the namespaces of its flag -n, one after the other.
 func standbyCommand(cmd *cobra.Command, cluster *connect.Connection, do func(_ context.Context, own *side, namespace string, args []string) error) *cobra.Command {
@@ -65,10 +65,10 @@ func StandbyAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 	wait := true
 	cmd := standbyCommand(&cobra.Command{
 		Use: "add CONTEXT", Short: "Give namespaces of this cluster a standby in another one",
-		Long: `Gives namespaces a standby in the cluster of a context, and waits until that has all records. The nodes
-and orchestrators of each cluster must reach the nodes of the other one. The command turns the feed
-on, creates the namespace there, and with TLS gives each cluster a user in the other one. If the
-namespace has records there, it asks first, and these stay in NAME-before.
+		Long: `Gives namespaces a standby in the cluster of a context, and waits until that has all records. The
+nodes and orchestrators of each cluster must reach the nodes of the other one. The command turns the
+feed on, creates the namespace there, and with TLS gives each cluster a user in the other one. If
+the namespace has records there, it asks first, and these stay in NAME-before.
 
 Users, rights and later changes of settings are not copied. For a pair that exists, the command
 renews the endpoints and the users.`,
@@ -116,6 +116,9 @@ func pairUp(ctx context.Context, term *terminal.Terminal, own, peer *side, names
 		settings.N, settings.WriteQuorum, settings.ReadQuorum, settings.ReportingPolicy, settings.ReportingCopies, settings.ReportingTimeoutMs = nil, nil, nil, nil, nil, nil
 		if l := ours.GetNamespace().GetLimits(); l != nil {
 			settings.MaxBytes, settings.Evict, settings.MaxRatePerNode = &l.MaxBytes, &l.Evict, &l.MaxRatePerNode
+		}
+		if feed := own.t.Namespace(namespace).Feed; feed.On() {
+			settings.FeedMs, settings.FeedValues = new(uint64(feed.Keep.Milliseconds())), new(!feed.KeysOnly)
 		}
 		err = (&plan{term: term}).create(ctx, peer, namespace, settings)
 	case there.Role == topology.Unpaired && peer.mayHaveRecords(ctx, namespace):
@@ -176,8 +179,8 @@ func StandbyRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comm
 	var force bool
 	cmd := standbyCommand(&cobra.Command{
 		Use: "rm", Short: "End the pairing of namespaces",
-		Long: `Ends a pair in both clusters. The standby keeps its records, and stays read-only until you drop it. It
-may have a part of a transaction then: to use its records, run kvctl standby promote instead.
+		Long: `Ends a pair in both clusters. The standby keeps its records, and stays read-only until you drop it.
+It may have a part of a transaction then: to use its records, run kvctl standby promote instead.
 
 With --force, only this cluster's end is removed, and the other cluster may be gone.`,
 		Example: `  kvctl standby rm -n orders

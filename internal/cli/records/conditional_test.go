@@ -63,7 +63,7 @@ func testIncrAndAppend(t *testing.T, f *clitest.Cluster) {
 	}
 	f.Run("incr", "visits").Want(t, 1, "not conditional")
 	for _, args := range []string{"incr k", "append k v", "put k v --if-absent"} {
-		f.Run(append(strings.Fields(args), "-n", "nowhere")...).Want(t, 3, "kvctl namespace create nowhere --conditional")
+		f.Run(append(strings.Fields(args), "-n", "nowhere")...).Want(t, 3, "kvctl namespace create nowhere --redis")
 	}
 }
 

@@ -22,7 +22,7 @@ func Incr(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Long: `Adds NUMBER, or 1, to the value of a key and prints the result. The value must be a whole number of
 at most 64 bits; a key without a value counts as 0. To subtract, put a negative number after --.
 
-No increment is lost or made twice, whatever fails. This needs a namespace that was created with
+No increment is lost or made twice, whatever fails. This needs a namespace with --redis or
 --conditional.`,
 		Example: `  kvctl incr visits -n counters
   kvctl incr stock/17 -n shop -- -3

@@ -25,7 +25,7 @@ keys that begin with it are listed; a * in PREFIX has no special meaning.
 Each key is read with a quorum at some time during the scan; there is no snapshot of several keys.
 --timeout applies to each page, not to the whole scan. To copy records elsewhere, use kvctl export.
 
-A scan within one partition (kvctl namespace create --partition) asks one vnode, and can run in
+A scan within one partition (kvctl namespace set --partition) asks one vnode, and can run in
 reverse. In a conditional namespace, each of its pages is one moment.`,
 		Example: `  kvctl scan
   kvctl scan user/ --limit 20

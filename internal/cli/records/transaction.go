@@ -31,7 +31,7 @@ func Transaction(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 		Use:   "transaction [FILE]",
 		Short: "Change several keys at one moment, or none",
 		Long: `Reads operations from FILE or from stdin, one on each line, and applies all of them at one
-moment, or none. It prints a result for each. This needs a namespace that was created with
+moment, or none. It prints a result for each. This needs a namespace with --redis or
 --conditional.
 
   put KEY VALUE [--ttl TIME]

@@ -49,7 +49,7 @@ func testTransaction(t *testing.T, f *clitest.Cluster) {
 	} {
 		run(lines).Want(t, 2, want)
 	}
-	f.Run("transaction", file).Want(t, 1, "kvctl namespace create NAME --conditional")
+	f.Run("transaction", file).Want(t, 1, "kvctl namespace set default --redis")
 	f.Run("transaction", "nowhere.txt").Want(t, 2, "nowhere.txt")
 	f.Run("get", "zoe", "-n", "bank").Want(t, 0, "70")
 }

@@ -87,10 +87,32 @@ func (c *conversion) run(ctx context.Context, others *adminv1.UpdateNamespaceReq
 	if err != nil || resp.GetOperation() == nil { // another command has been faster
 		return err
 	}
-	if err := operation.Print(ctx, c.term, c.cluster, resp.GetOperation(), wait); err != nil || !wait {
+	if err = operation.Print(ctx, c.term, c.cluster, resp.GetOperation(), wait); err != nil && kverror.AsError(err).Code == codes.PermissionDenied {
+		return c.awaitAsManager(ctx)
+	} else if err != nil || !wait {
 		return err
 	}
 	return c.awaitNodes(ctx)
+}
+
+// awaitAsManager waits for the end without the right to see operations.
+func (c *conversion) awaitAsManager(ctx context.Context) error {
+	var last *adminv1.ConvertNamespaceResponse
+	c.request.DryRun = true
+	if err := c.term.Follow(ctx, operation.FollowEvery, time.Time{}, func() (_ string, err error) {
+		if last, err = c.cluster.Leader().ConvertNamespace(ctx, &c.request); err != nil {
+			return operation.WaitingForOrchestrators(ctx, err)
+		} else if last.GetOperation() == nil {
+			return "", nil
+		}
+		return fmt.Sprintf("operation %d converts namespace %s", last.GetOperation().GetId(), c.old.Name), nil
+	}); err != nil {
+		return err
+	}
+	if last.GetNamespace().GetId() == c.old.ID {
+		return fmt.Errorf("the conversion of namespace %s was aborted: an operator sees why with kvctl operation ls", c.old.Name)
+	}
+	return printChanged(c.term, "converted", last.GetNamespace(), last.GetNamespace().GetChangedEpoch(), nil, nil)
 }
 
 // ask learns what the namespace is, and what it would become.

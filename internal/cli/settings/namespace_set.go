@@ -24,11 +24,11 @@ func NamespaceSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 		Short: "Change the settings of a namespace",
 		Long: `Changes the given settings, and keeps the others.
 
---redis, --conditional and --partition give the namespace another kind, as in kvctl namespace create.
-An operation copies its records while it serves, and then holds its requests for about a second.
-The command waits for that. The disks need room for the copy, and the switch needs every node. The
-former records stay in NAME-before until you drop that. --dry-run tells what would change: room,
-time, the largest partitions, and the commands of Redis that would cross partitions.
+--redis, --conditional and --partition give the namespace another kind, as in kvctl namespace
+create. An operation copies its records while it serves, and then holds its requests for about a
+second. The command waits for that. The disks need room for the copy, and the switch needs every
+node. The former records stay in NAME-before until you drop that. --dry-run tells what would change:
+room, time, the largest partitions, and the commands of Redis that would cross partitions.
 
 Changing N starts an operation (see kvctl operation) that adds or removes one replica of each key at
 a time, while reads and writes continue; --wait shows its progress. If W and R are counts, strong

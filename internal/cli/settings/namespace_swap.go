@@ -28,9 +28,10 @@ and settings of OTHER. The rights of users stay with the names. Do it again to g
 
 A swap copies nothing. To give a namespace another kind, use kvctl namespace set.
 
-A swap counts as a move of records if one namespace is read-only, or if the two share a key and differ in
---conditional or --partition. It then compares all records first, and is refused if they differ.
-Any other swap, such as a return to a backup, only warns of the writes that it leaves behind.`,
+A swap counts as a move of records if one namespace is read-only, or if the two share a key and
+differ in --conditional or --partition. It then compares all records first, and is refused if they
+differ. Any other swap, such as a return to a backup, only warns of the writes that it leaves
+behind.`,
 		Example: `  kvctl backup restore /mnt/backups -n orders --as orders-restored
   kvctl namespace swap orders orders-restored`,
 		RunE: func(cmd *cobra.Command, args []string) error {

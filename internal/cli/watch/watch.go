@@ -42,7 +42,7 @@ func Watch(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command 
 		Use:   "watch [KEY]",
 		Short: "Show the changes of keys as they happen",
 		Long: `Shows the changes of a key, of the keys with a prefix, or of a whole namespace, until Ctrl-C. The
-namespace needs a feed: kvctl namespace set NAME --feed 24h. To watch the key ls, put -- before it.
+command turns the feed on if you may manage the namespace. To watch the key ls, put -- before it.
 
 Every acknowledged write is shown at least once, unless a later write of its key is shown. With
 --in-order or --until, overwritten ones are shown too, in the order of their times, about 5 s late.

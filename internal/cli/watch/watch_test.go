@@ -42,7 +42,8 @@ func testWatch(t *testing.T, f *clitest.Cluster) {
 			t.Errorf("the watch shows\n%s\nwant\n%s", got, lines)
 		}
 	}
-	f.Run("watch", "k").Want(t, 1, "kvctl namespace set default --feed 24h")
+	f.Run("watch", "k", "--until", "now").Want(t, 0, "namespace default now keeps its changes")
+	f.Run("namespace", "set", "default", "--feed", "off").Want(t, 0)
 	f.PutAll("old")
 	f.Run("namespace", "set", "default", "--feed", "1h").Want(t, 0)
 	time.Sleep(10 * time.Second)
