@@ -107,13 +107,14 @@ var mayCall = map[string][]string{
 	"anonymous nothing reader writer reporter manager operator node": {"Health/Check", "Health/List", "Health/Watch", "AccessService/WhoAmI"},
 	"nothing reader writer reporter manager operator node": {
 		"KVService/Session", "KVService/Trace", "TopologyService/GetTopology", "TopologyService/WatchTopology", "TunnelService/Connect",
+		"UsageService/GetNamespaceUse", "UsageService/GetSlowRequests",
 	},
-	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Redis", "KVService/Scan", "FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy"},
+	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Redis", "KVService/Scan", "FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy", "ControlService/GetStandby", "UsageService/SampleCrossings"},
 	"writer node":   {"KVService/Put", "KVService/Delete", "KVService/SetTTL", "KVService/Batch"},
 	"reporter node": {"ReportService/Report"},
-	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace", "RepairService/SettleNamespace"},
+	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace", "RepairService/SettleNamespace", "ControlService/ConvertNamespace"},
 	"operator node": {
-		"FeedService/ListWatches", "StatusService/ListLinks", "ControlService/ChangeLinks",
+		"FeedService/ListWatches", "StatusService/ListLinks", "ControlService/ChangeLinks", "ControlService/ChangeStandby",
 		"KVService/Restore", "ControlService/CreateNamespace", "ControlService/RenameNamespace", "ControlService/ListChanges", "ControlService/GetClusterStatus", "ControlService/StartOperation",
 		"ControlService/SteerOperation", "ControlService/ListOperations", "ControlService/ReportOperation", "ControlService/UpdateSettings", "ControlService/ListSettings",
 		"ControlService/GetCapacity", "ControlService/ListProvisions", "ControlService/AcceptLoss", "ControlService/HoldBack",
@@ -125,6 +126,7 @@ var mayCall = map[string][]string{
 	"node": {
 		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
 		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "RosterService/DescribePort", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
+		"QuotaService/ExchangeSizes", "CopierService/RunCopier", "CopierService/Quiesce",
 		"KVService/Increment", "KVService/Append", "KVService/Commit", // for users who may read and write
 	},
 }

@@ -123,7 +123,7 @@ func TestPlainNamespace(t *testing.T) {
 		"set k v nx", "set k v xx", "set k v get", "set k v keepttl", "set k v ifeq x", "setnx k v", "getset k v", "getdel k", "getex k ex 10", "msetnx k v",
 		"incr k", "decrby k 2", "incrbyfloat k 1", "append k v", "expire k 10", "persist k", "delifeq k v",
 	} {
-		if reply := r.do(strings.Fields(command)...); !strings.HasPrefix(reply, "-ERR ") || !strings.Contains(reply, "choose one that can, as with SELECT 1") {
+		if reply := r.do(strings.Fields(command)...); !strings.HasPrefix(reply, "-ERR ") || !strings.Contains(reply, "kvctl namespace set default --redis") {
 			t.Errorf("%s is answered with %q", command, reply)
 		}
 	}
@@ -247,8 +247,8 @@ func TestDatabase0(t *testing.T) {
 	if _, err := c.control.DropNamespace(t.Context(), &adminv1.DropNamespaceRequest{Name: "app"}); err == nil || !strings.Contains(err.Error(), "database 0") {
 		t.Errorf("database 0 is dropped: %v", err)
 	}
-	for _, no := range []string{"default", "nowhere"} {
-		if err := set(no); err == nil || !strings.Contains(err.Error(), "kvctl namespace create NAME --database-0") {
+	for no, verb := range map[string]string{"default": "set", "nowhere": "create"} {
+		if err := set(no); err == nil || !strings.Contains(err.Error(), "kvctl namespace "+verb+" "+no+" --redis") {
 			t.Errorf("%s becomes database 0: %v", no, err)
 		}
 	}
@@ -256,7 +256,7 @@ func TestDatabase0(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.becomes("$-1\r\n", "get", "k")
-	if reply := r.do("incr", "k"); !strings.Contains(reply, "kvctl namespace create redis --database-0") {
+	if reply := r.do("incr", "k"); !strings.Contains(reply, "kvctl namespace set default --redis") {
 		t.Errorf("incr is answered with %q", reply)
 	}
 	if err := set("1"); err != nil {

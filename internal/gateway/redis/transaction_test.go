@@ -30,7 +30,7 @@ func TestRefusedTransactionsChangeNothing(t *testing.T) {
 	}{
 		{"discarded", "MULTI;set|ann|0;DISCARD", []string{"+OK", queued, "+OK"}},
 		{"commands without keys", "multi;set|ann|0;select|0;flushdb;wait|1|0;exec", []string{"+OK", queued, "one namespace", outside, outside, aborted}},
-		{"an ordinary namespace", "select|0;multi;set|ann|0;exec;eval|return 1|1|ann;watch|ann;select|1", []string{"+OK", "+OK", "kvctl namespace create", aborted, "kvctl namespace create", "kvctl namespace create", "+OK"}},
+		{"an ordinary namespace", "select|0;multi;set|ann|0;exec;eval|return 1|1|ann;watch|ann;select|1", []string{"+OK", "+OK", "kvctl namespace set", aborted, "kvctl namespace set", "kvctl namespace set", "+OK"}},
 		{"two namespaces", "watch|ann;select|0;multi;exec;select|1", []string{"+OK", "+OK", "+OK", "one namespace", "+OK"}},
 		{"too many keys", "multi;set|ann|0;" + many + ";exec", []string{"+OK", queued, "at most 100 keys", aborted}},
 		{"too long a value", "multi;set|ann|0;set|bob|" + strings.Repeat("x", 1<<20+1) + ";exec", []string{"+OK", queued, queued, `because of: key "bob": value has`}},

@@ -13,6 +13,7 @@ import (
 // A write that has succeeded once remains so: later replies change nothing.
 func TestSuccessIsFinal(t *testing.T) {
 	w := &replicatedWrite{}
+	w.run = &run{}
 	w.mu.Write = request.Write{Goals: quorum.Goals{{N: 3, Need: 2}}, Slots: make([]quorum.Slot, 3), Waiting: 3}
 	for i := range w.mu.Slots {
 		w.mu.Slots[i].Write[0] = uint64(i + 1)

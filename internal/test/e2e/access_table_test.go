@@ -42,6 +42,7 @@ var whoMay = []struct {
 	}},
 	{users, []string{
 		"TopologyService/GetTopology", "TopologyService/WatchTopology", "kvctl namespace ls", // of what the user may see
+		"UsageService/GetNamespaceUse", "UsageService/GetSlowRequests",
 		"TunnelService/Connect",
 		"KVService/Session", "session ping",
 		"KVService/Trace", "session trace", // of the user's own requests
@@ -51,6 +52,7 @@ var whoMay = []struct {
 		"KVService/GetAll", "session get_all", "KVService/Redis", "session redis",
 		"KVService/Scan", "session scan", "kvctl scan -n shop",
 		"FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy",
+		"ControlService/GetStandby", "UsageService/SampleCrossings",
 	}},
 	{"writer editor node", []string{
 		"KVService/Put", "session put", "kvctl put k v -n shop",
@@ -69,12 +71,12 @@ var whoMay = []struct {
 	}},
 	{"manager node", []string{
 		"ControlService/UpdateNamespace", "kvctl namespace set shop --ttl 1h",
-		"ControlService/DropNamespace", "RepairService/SettleNamespace",
+		"ControlService/DropNamespace", "RepairService/SettleNamespace", "ControlService/ConvertNamespace",
 	}},
 	{"operator node", []string{
 		"ControlService/CreateNamespace", "ControlService/RenameNamespace",
 		"KVService/Restore", "session restore",
-		"FeedService/ListWatches", "StatusService/ListLinks", "ControlService/ChangeLinks",
+		"FeedService/ListWatches", "StatusService/ListLinks", "ControlService/ChangeLinks", "ControlService/ChangeStandby",
 		"ControlService/UpdateSettings", "kvctl config set join manual",
 		"ControlService/ListSettings", "kvctl config history",
 		"ControlService/ListChanges", "kvctl events",
@@ -94,6 +96,7 @@ var whoMay = []struct {
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
 		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "RosterService/DescribePort", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
 		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
+		"QuotaService/ExchangeSizes", "CopierService/RunCopier", "CopierService/Quiesce",
 		"raft",
 	}},
 }

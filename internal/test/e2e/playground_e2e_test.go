@@ -71,7 +71,7 @@ func TestE2EPlayground(t *testing.T) {
 	s.want(0, `exec 3< <(timeout 60 redis-cli -p $R subscribe __keyspace@15__:k); trap "kill $!" EXIT
 		grep -qx 1 <&3; kvctl lock l -n playground -- kvctl put k v -n playground; grep -xm1 set <&3`, "set\n")
 
-	for _, refused := range []string{"incr n", "put k v --if-absent", "watch k", "lock l -- true", "transaction <<<'put k v'"} {
+	for _, refused := range []string{"incr n", "put k v --if-absent", "lock l -- true", "transaction <<<'put k v'"} {
 		s.want(1, "kvctl "+refused, "namespace playground")
 	}
 	for _, refused := range []string{"-X POST $H/v1/incr/default/n", "$H/v1/watch/default", `--json '{"key":"bg=="}' $H/kvasir.kv.v1.KVService/Increment`} {
@@ -118,6 +118,11 @@ func TestE2EPlaygroundWithUsers(t *testing.T) {
 	s.want(0, "kvctl user grant ann read,write -n playground")
 	refusals("playground")
 	s.want(0, redis+"-n 15 incr n", "2\n")
+
+	// The way out needs only the right to manage the namespace, and a user's database 0 can be changed.
+	s.want(0, "kvctl user grant ann manage; kvctl --token @token namespace set default --redis", "converted namespace default")
+	s.want(0, redis+"rpush l a", "1\n")
+	s.want(0, "kvctl user set ann --home playground; "+redis+"incr n; kvctl user show ann", "3\n", "playground")
 }
 
 // Scripts that were written before there was a playground create namespaces of its name, and restore whole clusters.
