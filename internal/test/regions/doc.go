@@ -1,2 +1,3 @@
-// Package regions has only tests. They simulate linked clusters, and clusters over several regions, and operate them by kvctl.
+// Package regions has only tests. They simulate linked clusters, standbys, conversions, and clusters over several regions, and operate them
+// by kvctl.
 package regions

@@ -1,0 +1,199 @@
+package regions
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+)
+
+// acrossSites calls f for each direction between the processes of two clusters, which have one orchestrator each.
+func acrossSites(a, b *cluster, f func(from, to string)) {
+	for _, x := range append(a.nodes(), "orch1") {
+		for _, y := range append(b.nodes(), "orch1") {
+			f(a.Host(x), b.Host(y))
+			f(b.Host(y), a.Host(x))
+		}
+	}
+}
+
+// promote promotes the standby of a shop, and checks what it has.
+func (c *cluster) promote(namespace string, s *shop) {
+	c.t.Helper()
+	issued := s.lastVersion()
+	c.do("standby promote --yes -n "+namespace, "it has the writes of eu up to")
+	s.close()
+	r, err := c.Control("orch1").GetStandby(c.t.Context(), &adminv1.GetStandbyRequest{Namespace: namespace})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	s.checkMoment(c, hlc.Timestamp(r.GetPair().GetMoment()), issued)
+}
+
+func TestSwitchingToAStandbyAndBack(t *testing.T) {
+	pair(t, func(t *testing.T, eu, us *cluster) {
+		eu.do("namespace create shop --redis")
+		s := openShop(eu, "shop", 1)
+		defer s.close()
+		eu.do("standby add us -n shop", "follows")
+		us.refuses("put k 1 -n shop", "standby")
+		for _, to := range []*cluster{us, eu} {
+			eu.do("standby switch -n shop", "is the primary in "+to.name)
+			s.at.Store(to.client)
+			time.Sleep(5 * time.Second)
+		}
+		eu.do("namespace set shop --partition tag")
+		us.eventually("namespace show shop", "redis, by tag")
+		us.do("standby switch -n shop", "is the primary in us")
+		s.close()
+		if s.check(us); s.mu.longest > 2*time.Second {
+			t.Errorf("a request took %s", s.mu.longest)
+		}
+		eu.do("standby rm -n shop")
+		us.do("standby ls", "no namespace")
+		eu.refuses("put k 1 -n shop", "read-only")
+	})
+}
+
+func TestAPlainStandby(t *testing.T) {
+	pair(t, func(t *testing.T, eu, us *cluster) {
+		eu.do("put a 1")
+		eu.do("put b 1")
+		eu.do("standby add us -n default")
+		acrossSites(eu, us, eu.Net.Cut)
+		eu.do("del a")
+		time.Sleep(15 * time.Minute) // longer than the feed reaches back
+		eu.do("health", "is more than a minute behind")
+		has("a=1 b=1", us)
+		acrossSites(eu, us, eu.Net.Heal)
+		us.eventually("get a", "there is no key")
+		eu.do("put c 1 -w one")
+		eu.do("standby switch -n default")
+		has("b=1 c=1", us)
+	})
+}
+
+// The site is lost as soon as the standby has all records. Its clock is ahead, and it continues to write.
+func TestPromotionAndTheReturnOfThePrimary(t *testing.T) {
+	pair(t, func(t *testing.T, eu, us *cluster) {
+		eu.do("namespace create shop --redis")
+		s := openShop(eu, "shop", 1)
+		defer s.close()
+		time.Sleep(10 * time.Second)
+		eu.do("standby add us -n shop")
+		acrossSites(eu, us, eu.Net.Cut)
+		eu.do("put unseen 1 -n shop")
+		us.promote("shop", s)
+
+		acrossSites(eu, us, eu.Net.Heal)
+		time.Sleep(10 * time.Second)
+		eu.refuses("put k 1 -n shop", "standby")
+		eu.eventually("get unseen -n shop-before", "1")
+		eu.refuses("get unseen -n shop", "there is no key")
+		eu.do("standby switch -n shop", "is the primary in eu")
+	})
+}
+
+func TestTokensRiseAfterAPromotion(t *testing.T) {
+	pair(t, func(t *testing.T, eu, us *cluster) {
+		eu.setClocks(20 * time.Second)
+		eu.do("namespace create shop --conditional")
+		s := openShop(eu, "shop", 1)
+		defer s.close()
+		eu.do("standby add us -n shop")
+		time.Sleep(30 * time.Second)
+		acrossSites(eu, us, eu.Net.Cut)
+		time.Sleep(30 * time.Second)
+		us.promote("shop", s)
+	})
+}
+
+// The site is lost, and the standby's cluster loses power, while copiers are in the middle of transactions.
+func TestPromotionAfterAPowerCut(t *testing.T) {
+	pair(t, func(t *testing.T, eu, us *cluster) {
+		var shops []*shop
+		for i := range 4 {
+			eu.do(fmt.Sprint("namespace create --conditional --partition tag shop", i))
+			shops = append(shops, openShop(eu, fmt.Sprint("shop", i), 1))
+			defer shops[i].close()
+			eu.do(fmt.Sprint("standby add us -n shop", i))
+		}
+		near := map[string]bool{}
+		for _, node := range us.nodes() {
+			near[us.Host(node)] = true
+		}
+		eu.Net.SetLatency(func(from, to string) (base, jitter time.Duration) {
+			if near[from] && near[to] {
+				return 20 * time.Millisecond, 20 * time.Millisecond
+			}
+			return time.Millisecond, 0
+		})
+		time.Sleep(10 * time.Second)
+		acrossSites(eu, us, eu.Net.Cut)
+		for _, node := range us.nodes() {
+			us.Crash(node, sim.PowerCut)
+		}
+		for _, node := range us.nodes() {
+			us.Start(node)
+		}
+		for _, s := range shops {
+			s.close()
+		}
+		for i, s := range shops {
+			us.promote(fmt.Sprint("shop", i), s)
+		}
+	})
+}
+
+// Each seed switches twice while nodes fail in both clusters, and then loses the site of the primary.
+func TestStandbysUnderFaults(t *testing.T) {
+	seeds(t, 2, func(t *testing.T, seed uint64) {
+		bubble(t, func(t *testing.T, start func(string, sim.Config) *cluster) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			eu, us := start("eu", sim.Config{Seed: seed}), start("us", sim.Config{Seed: seed, Vnodes: 2 * vnodes})
+			eu.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return time.Millisecond, 4 * time.Millisecond })
+			eu.do("namespace create shop --feed 10m --conditional --partition " + []string{"none", "tag", "key"}[seed%3])
+			s := openShop(eu, "shop", seed)
+			defer s.close()
+			eu.do("standby add us -n shop")
+			watch := us.mirrored("shop")
+			disturb := func(c *cluster) {
+				time.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
+				mend := breakNode(rng, c)
+				time.Sleep(time.Duration(rng.IntN(15)) * time.Second)
+				mend()
+			}
+			for _, ends := range [][2]*cluster{{eu, us}, {us, eu}} {
+				from, to := ends[0], ends[1]
+				disturb(to)
+				_, _ = from.Control("orch1").ChangeStandby(t.Context(), &adminv1.ChangeStandbyRequest{Name: "shop", Change: &adminv1.ChangeStandbyRequest_Action_{Action: adminv1.ChangeStandbyRequest_ACTION_SWITCH}})
+				disturb(ends[rng.IntN(2)])
+				for range 20 {
+					if time.Sleep(15 * time.Second); to.topology().Namespace("shop").Standby.Role == topology.Primary {
+						break
+					} else if from.topology().Namespace("shop").Standby.Role == topology.Primary {
+						from.kvctl("standby switch -n shop")
+					}
+				}
+				s.at.Store(to.client)
+				from.eventually("standby ls", "the standby follows")
+			}
+			s.close()
+			s.check(eu)
+			s = openShop(eu, "shop", seed)
+			defer s.close()
+			time.Sleep(15 * time.Second)
+			mend := breakNode(rng, us)
+			time.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
+			acrossSites(eu, us, eu.Net.Cut)
+			mend()
+			us.promote("shop", s)
+			watch()
+		})
+	})
+}
