@@ -1,10 +1,10 @@
 package view
 
 import (
-	"slices"
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
