@@ -342,7 +342,7 @@ func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large boo
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
 				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume, Fallback: kvv1.Fallback(cc.fallback),
 				KeysOnly: r.KeysOnly, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair), Token: clientToken, Epoch: epoch, LargePages: large,
-				Reverse: cc.reverse, Raw: cc.raw, Labels: true,
+				Reverse: cc.reverse, Raw: cc.raw, Labels: true, ByVnodes: cc.byVnodes,
 			}}}
 		},
 	})

@@ -99,6 +99,7 @@ type callConfig struct {
 	trace      bool
 	reverse    bool
 	raw        bool
+	byVnodes   bool
 	minVersion Version
 	replica    string
 	noRetries  bool

@@ -31,6 +31,9 @@ func RememberWithinNode(keys int) CallOption {
 	return func(c *callConfig) { c.watch.maxDelivered = keys }
 }
 
+// ScanWithinNode is for Kvasir's own copies. A scan has small pages, and its keys are in order only within a partition.
+func ScanWithinNode() CallOption { return func(c *callConfig) { c.byVnodes = true } }
+
 // doWithinNode is do for a write with a time to start by. Its user decides what follows a failure.
 func (c *Client) doWithinNode(ctx context.Context, req request) (answered, error) {
 	if c.cfg.own.Serve == nil {

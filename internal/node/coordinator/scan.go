@@ -68,9 +68,13 @@ func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, unmeter
 	if err := c.cfg.Clock.CheckOffset(); err != nil {
 		return nil, err
 	}
+	group, r := splitGroup(r)
 	s, err := c.newScan(run, r, ns, spec)
 	if err != nil {
 		return nil, err
+	}
+	if r.GetByVnodes() {
+		defer s.keepToGroup(group)()
 	}
 	scans := c.scans
 	if s.head != nil { // it takes about as long as a few gets, so it waits for its turn
@@ -384,7 +388,7 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		}
 		v := vnodes[0]
 		if len(vnodes) > 1 {
-			v = vnodes[t.VnodeOf(s.ns, key)/(s.vnodes[1]-s.vnodes[0])]
+			v = vnodes[(t.VnodeOf(s.ns, key)-s.vnodes[0])/(s.vnodes[1]-s.vnodes[0])]
 		}
 		agreed, rec, err := take(v.parts, key)
 		if err != nil {

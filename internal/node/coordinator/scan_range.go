@@ -6,10 +6,13 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // selectRange sets the range of a scan, and the vnodes that have it.
@@ -85,4 +88,36 @@ func decodeResume(b []byte) (last []byte, returned uint64, err error) {
 		return nil, 0, fmt.Errorf("the resume token is damaged")
 	}
 	return slices.Clone(b[1+n:]), returned, nil
+}
+
+// A scan by vnodes reads one group of them after the other. Its resume token is the number of the group, and the token within that.
+const (
+	groupVnodes      = 16
+	groupPageRecords = 256
+	groupPageBytes   = 128 << 10
+)
+
+// splitGroup returns the group of a scan by vnodes, and the request within that.
+func splitGroup(r *kvv1.ScanRequest) (int, *kvv1.ScanRequest) {
+	if !r.GetByVnodes() || len(r.GetResumeToken()) < 2 {
+		return 0, r
+	}
+	group, within := binary.BigEndian.Uint16(r.GetResumeToken()), proto.CloneOf(r)
+	within.ResumeToken = within.ResumeToken[2:]
+	return int(group), within
+}
+
+// keepToGroup narrows a scan. The result completes the token of its page.
+func (s *scan) keepToGroup(group int) (complete func()) {
+	first := min(group*groupVnodes, len(s.vnodes))
+	last := first+groupVnodes >= len(s.vnodes)
+	s.vnodes, s.room, s.roomBytes = s.vnodes[first:min(first+groupVnodes, len(s.vnodes))], min(s.room, groupPageRecords), groupPageBytes
+	s.done = s.done || len(s.vnodes) == 0
+	return func() {
+		if token := s.page.ResumeToken; len(token) > 0 {
+			s.page.ResumeToken = append(binary.BigEndian.AppendUint16(nil, uint16(group)), token...)
+		} else if !last {
+			s.page.ResumeToken = binary.BigEndian.AppendUint16(nil, uint16(group+1))
+		}
+	}
 }

@@ -188,7 +188,7 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 
 // scanPage copies the next page of the source's records.
 func (c *copier) scanPage(ctx context.Context) error {
-	options := []client.CallOption{client.Namespace(c.source.Name), client.Raw()}
+	options := []client.CallOption{client.Namespace(c.source.Name), client.Raw(), client.ScanWithinNode()}
 	if !c.source.Conditional {
 		options = append(options, client.R(strconv.Itoa(c.source.Cover().Any())), client.Repair(client.RepairBlocking))
 	}

@@ -62,7 +62,7 @@ func New(tasks *background.Tasks, metrics prometheus.Registerer) *Window {
 
 // Note notes that the node serves a client's request for a namespace, as its coordinator or as a replica.
 func (w *Window) Note(ns *topology.Namespace) {
-	if w.last.Load() == ns.ID || ns.Name == topology.LinksNamespace {
+	if w.last.Load() == ns.ID || ns.Name == topology.LinksNamespace || ns.Replaces != 0 { // a copier paces itself
 		return
 	}
 	if w.last.Swap(ns.ID) != 0 {

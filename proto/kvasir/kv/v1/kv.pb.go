@@ -2370,7 +2370,10 @@ type ScanRequest struct {
 	// Nodes of older versions always return labels, and no type.
 	Labels bool `protobuf:"varint,15,opt,name=labels,proto3" json:"labels,omitempty"`
 	// Conditional namespaces and nodes of older versions ignore it.
-	Fallback      Fallback `protobuf:"varint,16,opt,name=fallback,proto3,enum=kvasir.kv.v1.Fallback" json:"fallback,omitempty"`
+	Fallback Fallback `protobuf:"varint,16,opt,name=fallback,proto3,enum=kvasir.kv.v1.Fallback" json:"fallback,omitempty"`
+	// Small pages, each of a few vnodes, which delay other requests less. The keys are then in order
+	// only within a partition. Nodes of older versions ignore it.
+	ByVnodes      bool `protobuf:"varint,17,opt,name=by_vnodes,json=byVnodes,proto3" json:"by_vnodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2515,6 +2518,13 @@ func (x *ScanRequest) GetFallback() Fallback {
 		return x.Fallback
 	}
 	return Fallback_FALLBACK_UNSPECIFIED
+}
+
+func (x *ScanRequest) GetByVnodes() bool {
+	if x != nil {
+		return x.ByVnodes
+	}
+	return false
 }
 
 type ScanRecord struct {
@@ -4122,7 +4132,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x10\n" +
 	"\x03raw\x18\x05 \x01(\bR\x03raw\"C\n" +
 	"\x0eGetAllResponse\x121\n" +
-	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xe2\x03\n" +
+	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xff\x03\n" +
 	"\vScanRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -4143,7 +4153,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\areverse\x18\r \x01(\bR\areverse\x12\x10\n" +
 	"\x03raw\x18\x0e \x01(\bR\x03raw\x12\x16\n" +
 	"\x06labels\x18\x0f \x01(\bR\x06labels\x122\n" +
-	"\bfallback\x18\x10 \x01(\x0e2\x16.kvasir.kv.v1.FallbackR\bfallback\"\x9d\x01\n" +
+	"\bfallback\x18\x10 \x01(\x0e2\x16.kvasir.kv.v1.FallbackR\bfallback\x12\x1b\n" +
+	"\tby_vnodes\x18\x11 \x01(\bR\bbyVnodes\"\x9d\x01\n" +
 	"\n" +
 	"ScanRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +

@@ -1928,6 +1928,18 @@ func (m *ScanRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.ByVnodes {
+		i--
+		if m.ByVnodes {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x88
+	}
 	if m.Fallback != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Fallback))
 		i--
@@ -4404,6 +4416,9 @@ func (m *ScanRequest) SizeVT() (n int) {
 	}
 	if m.Fallback != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Fallback))
+	}
+	if m.ByVnodes {
+		n += 3
 	}
 	n += len(m.unknownFields)
 	return n
@@ -10155,6 +10170,26 @@ func (m *ScanRequest) UnmarshalVTUnsafe(dAtA []byte) error {
 					break
 				}
 			}
+		case 17:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ByVnodes", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.ByVnodes = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
