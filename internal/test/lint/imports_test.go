@@ -26,16 +26,17 @@ var mayImport = map[string][]string{
 	"client":    {"core", "transport"},
 	"backup":    {"core", "sys", "client"},
 	"gateway":   {"core", "redis", "transport", "client"},
+	"migration": {"core", "sys", "redis", "client", "gateway"},
 	"control":   {"core", "sys", "transport"},
 	"node":      {"core", "sys", "transport", "client", "backup", "redis", "gateway"},
 	"console":   {"core", "transport", "client"},
-	"cli":       {"core", "sys", "transport", "client", "backup", "bulk", "console"},
+	"cli":       {"core", "sys", "transport", "client", "backup", "bulk", "console", "migration"},
 }
 
 // shared are the exceptions: packages that console and cli may import although their folders are closed to them. Both show the
 // orchestrators' state, plan changes of the ring, print the JSON of the HTTP port, and read collections;
 // kvctl dev starts processes as kvorch does.
-var shared = []string{"control/clusterstate", "control/placement", "control/devcluster", "gateway/jsondoc", "gateway/redis/dump", "redis/database"}
+var shared = []string{"control/clusterstate", "control/placement", "control/devcluster", "gateway/jsondoc", "gateway/redis/dump", "redis/database", "redis/rdb"}
 
 // layers has the order within the two largest folders, from the bottom up. A package imports lower layers only, so one protocol does
 // not use another, and neither does one group of commands. The package of the folder itself is above all of them.
@@ -51,7 +52,7 @@ var layers = map[string][][]string{
 		{"connect"},
 		{"habits", "events"},
 		{"operation", "playground", "reports", "links"},
-		{"records", "watch", "importexport", "bench", "ring", "nodes", "access", "settings", "backups", "recovery", "dev"},
+		{"records", "watch", "importexport", "bench", "ring", "nodes", "access", "settings", "backups", "recovery", "dev", "prepare"},
 	},
 }
 

@@ -1,0 +1,197 @@
+package rdb
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Payloads have the oldest version that can express them: that of Redis 5, or of Redis 7 for streams.
+const (
+	plainVersion  = 9
+	streamVersion = 10
+)
+
+// Dump returns the payload for the only piece of a key. Its consumers are said to be seen at a time.
+// REQUIRES: the members fit the type, and are in the order in which Read yields them.
+func Dump(p Piece, nowMillis int64) []byte {
+	kind, version := map[string]byte{"list": kindList, "set": kindSet, "hash": kindHash, "zset": kindSortedSet, "stream": kindStream2}[p.Type], plainVersion
+	w := writer{kind}
+	switch kind {
+	case kindString:
+		w.text(string(p.Value))
+	case kindStream2:
+		w.stream(p.Members, nowMillis)
+		version = streamVersion
+	default:
+		w.length(uint64(len(p.Members)))
+		for _, m := range p.Members {
+			if w.text(m[0]); kind == kindHash {
+				w.text(m[1])
+			} else if kind == kindSortedSet {
+				score, _ := strconv.ParseFloat(m[1], 64)
+				w.millis(int64(math.Float64bits(score)))
+			}
+		}
+	}
+	b := binary.LittleEndian.AppendUint16(w, uint16(version))
+	return binary.LittleEndian.AppendUint64(b, checksum(0, b))
+}
+
+type writer []byte
+
+func (w *writer) length(n uint64) {
+	switch {
+	case n < 1<<6:
+		*w = append(*w, byte(n))
+	case n < 1<<14:
+		*w = binary.BigEndian.AppendUint16(*w, uint16(n|1<<14))
+	case n < 1<<32:
+		*w = binary.BigEndian.AppendUint32(append(*w, 0x80), uint32(n))
+	default:
+		*w = binary.BigEndian.AppendUint64(append(*w, 0x81), n)
+	}
+}
+
+func (w *writer) text(s string) {
+	w.length(uint64(len(s)))
+	*w = append(*w, s...)
+}
+
+func (w *writer) millis(n int64) { *w = binary.LittleEndian.AppendUint64(*w, uint64(n)) }
+
+func numberOf(word string) int64 {
+	n, _ := strconv.ParseInt(word, 10, 64)
+	return n
+}
+
+func idOf(word string) (i id) {
+	millis, sequence, _ := strings.Cut(word, "-")
+	i.millis, _ = strconv.ParseUint(millis, 10, 64)
+	i.sequence, _ = strconv.ParseUint(sequence, 10, 64)
+	return i
+}
+
+func (w *writer) id(i id) {
+	w.length(i.millis)
+	w.length(i.sequence)
+}
+
+func (i id) raw() []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, i.millis), i.sequence)
+}
+
+// sections splits members before each that begins with a word, and leaves out those before the first.
+func sections(members [][]string, word string) (all [][][]string) {
+	for _, m := range members {
+		if m[0] == word {
+			all = append(all, nil)
+		}
+		if len(all) > 0 {
+			all[len(all)-1] = append(all[len(all)-1], m)
+		}
+	}
+	return all
+}
+
+// nodeEntries is how many entries share a listpack, as in Redis.
+const nodeEntries = 100
+
+func (w *writer) stream(members [][]string, nowMillis int64) {
+	count := slices.IndexFunc(members, func(m []string) bool { return m[0] == "history" })
+	entries, history, first := members[:count], members[count], id{}
+	w.length(uint64((count + nodeEntries - 1) / nodeEntries))
+	for node := range slices.Chunk(entries, nodeEntries) {
+		first = idOf(entries[0][0])
+		w.text(string(idOf(node[0][0]).raw()))
+		w.text(string(listpackOf(node)))
+	}
+	w.length(uint64(count))
+	w.id(idOf(history[1]))
+	w.id(first)
+	w.id(idOf(history[3]))
+	w.length(uint64(numberOf(history[2])))
+	groups := sections(members, "group")
+	w.length(uint64(len(groups)))
+	for _, g := range groups {
+		w.group(g, nowMillis)
+	}
+}
+
+func (w *writer) group(members [][]string, nowMillis int64) {
+	w.text(members[0][1])
+	w.id(idOf(members[0][2]))
+	w.length(uint64(numberOf(members[0][3])))
+	pending := slices.DeleteFunc(slices.Clone(members), func(m []string) bool { return m[0] != "pending" })
+	slices.SortFunc(pending, func(a, b []string) int { return idOf(a[3]).compare(idOf(b[3])) })
+	w.length(uint64(len(pending)))
+	for _, p := range pending {
+		*w = append(*w, idOf(p[3]).raw()...)
+		w.millis(numberOf(p[4]))
+		w.length(uint64(numberOf(p[5])))
+	}
+	consumers := sections(members, "consumer")
+	w.length(uint64(len(consumers)))
+	for _, c := range consumers {
+		w.text(c[0][2])
+		w.millis(nowMillis)
+		w.length(uint64(len(c) - 1))
+		for _, p := range c[1:] {
+			*w = append(*w, idOf(p[3]).raw()...)
+		}
+	}
+}
+
+// listpack is one that is being written.
+type listpack struct {
+	b     []byte
+	words int
+}
+
+func (l *listpack) add(head []byte, text string) {
+	size := len(head) + len(text)
+	l.b, l.words = append(append(l.b, head...), text...), l.words+1
+	for i, n := 0, backLengthBytes(size); i < n; i++ {
+		l.b = append(l.b, byte(size>>(7*(n-1-i)))&0x7f|byte(min(i, 1))<<7)
+	}
+}
+
+func (l *listpack) numbers(all ...int64) {
+	for _, n := range all {
+		if 0 <= n && n < 128 {
+			l.add([]byte{byte(n)}, "")
+		} else {
+			l.add(binary.LittleEndian.AppendUint64([]byte{0xf4}, uint64(n)), "")
+		}
+	}
+}
+
+func (l *listpack) text(s string) {
+	if len(s) < 64 {
+		l.add([]byte{0x80 | byte(len(s))}, s)
+	} else {
+		l.add(binary.LittleEndian.AppendUint32([]byte{0xf0}, uint32(len(s))), s)
+	}
+}
+
+// listpackOf returns the node of a stream for some entries. None shares its fields with the node.
+func listpackOf(entries [][]string) []byte {
+	l, base := listpack{b: make([]byte, 6)}, idOf(entries[0][0])
+	l.numbers(int64(len(entries)), 0, 1)
+	l.text(entries[0][1])
+	l.numbers(0)
+	for _, e := range entries {
+		at := idOf(e[0])
+		l.numbers(0, int64(at.millis-base.millis), int64(at.sequence-base.sequence), int64(len(e)/2))
+		for _, word := range e[1:] {
+			l.text(word)
+		}
+		l.numbers(int64(len(e) + 3))
+	}
+	l.b = append(l.b, packedEnd)
+	binary.LittleEndian.PutUint32(l.b, uint32(len(l.b)))
+	binary.LittleEndian.PutUint16(l.b[4:], uint16(min(l.words, math.MaxUint16)))
+	return l.b
+}

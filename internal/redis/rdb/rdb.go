@@ -1,0 +1,211 @@
+// Package rdb reads the snapshots of Redis and Valkey, and reads and writes the payloads of DUMP. It holds one piece of a collection at a
+// time, and believes no length before the bytes have come. It knows neither commands nor how Kvasir stores anything.
+//
+// As in a recursive parser, a failure is a panic, which the exported functions turn into an error.
+package rdb
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+)
+
+// Piece is a string, or some members of a collection.
+type Piece struct {
+	Database int
+	Key      string
+	// ExpiresAt is in milliseconds since 1970, or 0 for never.
+	ExpiresAt int64
+	// Type is as the command TYPE names it. A string has Value, and the others have Members, whose words are those of dump.Member.
+	Type    string
+	Value   []byte
+	Members [][]string
+	// Offset is the number of members in earlier pieces. More is set if a later one follows.
+	Offset int
+	More   bool
+	// Lacks, unless it is "", says what the pieces of the key leave out. Only the last one has it, which may then have no Type.
+	Lacks string
+}
+
+// Notes is what a snapshot has besides keys.
+type Notes struct {
+	// Functions counts the libraries of functions.
+	Functions int
+	// StreamDatabase is the database that is selected in the commands which follow the snapshot of a replica.
+	StreamDatabase int
+}
+
+// ErrDamaged is what the errors match that are about wrong bytes.
+var ErrDamaged = errors.New("it is damaged")
+
+// ErrVersion is what those match that are about the format of a later Redis.
+var ErrVersion = errors.New("kvctl and Kvasir do not know its format")
+
+// Is reports whether some bytes are the beginning of a snapshot.
+func Is(head []byte) bool {
+	return bytes.HasPrefix(head, []byte("REDIS00")) || bytes.HasPrefix(head, []byte("VALKEY0"))
+}
+
+// The bytes that begin an item which is no key.
+const (
+	opSlotInfo = 244 + iota
+	opFunction
+	_ // a function of a release candidate
+	opModuleAux
+	opIdle
+	opFrequency
+	opAux
+	opResize
+	opExpiresMillis
+	opExpiresSeconds
+	opSelect
+	opEnd
+)
+
+// Read reads a snapshot up to its checksum, and no further. The pieces before an error may be damaged, too. An error of yield is returned as it is.
+func Read(in *bufio.Reader, yield func(Piece) error) (notes Notes, err error) {
+	r := &reader{in: in, yield: yield}
+	defer r.catch(&err)
+	head := r.fixed(9)
+	version, bad := strconv.Atoi(string(head[6:]))
+	if r.valkey = head[0] == 'V'; !Is(head) || bad != nil {
+		r.damaged("it does not begin as a snapshot does")
+	}
+	for database, expiresAt := 0, int64(0); ; {
+		switch op := r.byte(); op {
+		case opSlotInfo:
+			r.skipLengths(3)
+		case opFunction:
+			r.text()
+			notes.Functions++
+		case opModuleAux:
+			r.skipLengths(3)
+			r.skipModule()
+		case opIdle:
+			r.length()
+		case opFrequency:
+			r.byte()
+		case opAux:
+			if name, value := r.text(), r.text(); name == "repl-stream-db" {
+				notes.StreamDatabase, _ = strconv.Atoi(value)
+			}
+		case opResize:
+			r.skipLengths(2)
+		case opExpiresMillis:
+			expiresAt = max(r.millis(), 1)
+		case opExpiresSeconds:
+			expiresAt = max(1000*int64(binary.LittleEndian.Uint32(r.fixed(4))), 1)
+		case opSelect:
+			database = int(min(r.length(), 1<<30))
+		case opEnd:
+			if sum := r.sum; version >= 5 { // a sum of 0 was not computed
+				if stored := binary.LittleEndian.Uint64(r.fixed(8)); stored != 0 && stored != sum {
+					r.damaged("its checksum is wrong")
+				}
+			}
+			return notes, nil
+		default:
+			if r.piece = (Piece{Database: database, ExpiresAt: expiresAt}); op >= opSlotInfo-8 {
+				r.unknown(op)
+			}
+			r.piece.Key, expiresAt = r.text(), 0
+			r.value(op)
+			r.flush(false)
+		}
+	}
+}
+
+// footerBytes is the size of what follows the value in a payload: its version, and the checksum.
+const footerBytes = 10
+
+// The versions of Redis and Valkey have been different ones since 12, and 80.
+const firstValkeyVersion = 80
+
+// ErrChecksum is the error of a payload whose footer is wrong.
+var ErrChecksum = errors.New("the checksum is wrong")
+
+// Restore reads a payload of DUMP. Its pieces have no key.
+func Restore(payload []byte, yield func(Piece) error) (err error) {
+	end := len(payload) - footerBytes
+	if end < 1 || checksum(0, payload[:end+2]) != binary.LittleEndian.Uint64(payload[end+2:]) {
+		return ErrChecksum
+	}
+	r := &reader{in: bufio.NewReader(bytes.NewReader(payload[:end])), yield: yield, valkey: binary.LittleEndian.Uint16(payload[end:]) >= firstValkeyVersion}
+	defer r.catch(&err)
+	r.value(r.byte())
+	if _, err := r.in.ReadByte(); err != io.EOF || r.piece.Type != "string" && r.piece.Members == nil && r.piece.Lacks == "" {
+		r.damaged("it has more than a value, or less")
+	}
+	r.flush(false)
+	return nil
+}
+
+// reader reads values.
+type reader struct {
+	in     *bufio.Reader
+	valkey bool
+	// offset and sum are the count and the checksum of the bytes so far.
+	offset int64
+	sum    uint64
+	// piece is the one that is being filled, with words of pieceSize bytes.
+	piece     Piece
+	pieceSize int
+	yield     func(Piece) error
+}
+
+type failure struct{ error }
+
+func (r *reader) catch(err *error) {
+	switch cause := recover().(type) {
+	case nil:
+	case failure:
+		*err = cause.error
+	default:
+		panic(cause)
+	}
+}
+
+func (r *reader) damaged(why string) {
+	panic(failure{fmt.Errorf("%w before byte %d: %s", ErrDamaged, r.offset, why)})
+}
+
+func (r *reader) unknown(kind byte) {
+	panic(failure{fmt.Errorf("%w: before byte %d is an item of kind %d, so it is damaged, or from a later version", ErrVersion, r.offset, kind)})
+}
+
+// A piece is small enough for one command.
+const (
+	pieceMembers = 500
+	pieceBytes   = 256 << 10
+)
+
+// add adds a member.
+func (r *reader) add(words ...string) {
+	if len(r.piece.Members) == pieceMembers || r.pieceSize >= pieceBytes {
+		r.flush(true)
+	}
+	r.piece.Members = append(r.piece.Members, words)
+	for _, word := range words {
+		r.pieceSize += len(word) + 16
+	}
+}
+
+func (r *reader) flush(more bool) {
+	p := r.piece
+	r.piece.Offset, r.piece.Members, r.pieceSize = p.Offset+len(p.Members), nil, 0
+	if p.More = more; more {
+		p.Lacks = ""
+	}
+	if p.Type != "string" && p.Members == nil { // Redis skips empty keys, too
+		if p.Type = ""; p.Lacks == "" {
+			return
+		}
+	}
+	if err := r.yield(p); err != nil {
+		panic(failure{err})
+	}
+}
