@@ -125,11 +125,11 @@ func essence(command, reply string) string {
 	return reply
 }
 
-// MEMORY and OBJECT tell how a value is stored, which differs: see TestSizesAndEncodings.
+// MEMORY and OBJECT tell how a value is stored, which differs: see TestSizesAndEncodings. So does DUMP: see TestDumpBesideRedis.
 func TestTheGrammarHasAllDatatypeCommands(t *testing.T) {
 	lines := newSentences(t, 0).lines
 	for _, cmd := range engine.Commands() {
-		if cmd.NamesKeys() && !cmd.Has(engine.Direct) && !slices.Contains([]string{"msetnx", "memory", "object"}, cmd.Name) && !slices.ContainsFunc(lines, func(l string) bool { return slices.Contains(strings.Split(strings.Fields(l)[0], "|"), cmd.Name) }) {
+		if cmd.NamesKeys() && !cmd.Has(engine.Direct) && !slices.Contains([]string{"msetnx", "memory", "object", "dump", "restore", "checkpoint"}, cmd.Name) && !slices.ContainsFunc(lines, func(l string) bool { return slices.Contains(strings.Split(strings.Fields(l)[0], "|"), cmd.Name) }) {
 			t.Errorf("%s is never compared with Redis", cmd.Name)
 		}
 	}

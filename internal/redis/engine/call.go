@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -46,6 +47,14 @@ func (c *call) serve() (reply any, err error) {
 		}
 	}
 	return c.run(c), nil
+}
+
+// described names the command and its first key, for an error.
+func (c *call) described() string {
+	if keys := c.Keys(c.args); len(keys) > 0 {
+		return fmt.Sprintf("%s of key %.100q", strings.ToUpper(c.Name), keys[0])
+	}
+	return strings.ToUpper(c.Name)
 }
 
 // now returns the time of the command, in milliseconds since 1970.

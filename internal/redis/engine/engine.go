@@ -127,6 +127,8 @@ type execution struct {
 	// began is about when the program did. scriptBytes is what the running script has allocated.
 	began                     time.Time
 	scriptBytes, messageBytes int
+	// allOrNothing is set once the failure of a command refuses the program.
+	allOrNothing bool
 }
 
 // Execute runs a program. After an error, nothing that it has written may count. The result has no effects yet: the caller publishes its
@@ -182,6 +184,8 @@ func (x *execution) do(c *call, to []byte) ([]byte, error) {
 	x.budget.Bytes = len(x.result.Reply) + x.scriptBytes + x.messageBytes
 	reply, err := c.serve()
 	switch refused, is := err.(Error); {
+	case is && x.allOrNothing:
+		return nil, refusal("%s: %s; nothing was written", c.described(), err)
 	case is && !c.space.Flushed:
 		reply = refused
 	case err == collection.ErrTooManyBytes:
@@ -189,6 +193,9 @@ func (x *execution) do(c *call, to []byte) ([]byte, error) {
 	case is || err == collection.ErrDamaged:
 		return nil, refusal("%s; nothing was written", err)
 	case err != nil:
+		if why, is := err.(Refusal); is && x.allOrNothing {
+			err = refusal("%s: %s", c.described(), why)
+		}
 		return nil, err
 	}
 	switch r := reply.(type) {
@@ -199,6 +206,10 @@ func (x *execution) do(c *call, to []byte) ([]byte, error) {
 			return nil, Refusal("a command would block")
 		}
 		reply = r.instead
+	case Error:
+		if x.allOrNothing {
+			return nil, refusal("%s: %s; nothing was written", c.described(), r)
+		}
 	case receivers:
 		x.result.Messages[len(x.result.Messages)-1].At = len(to)
 		return to, nil

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -91,7 +92,7 @@ func (k Key) Highest(n int) ([]Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	return (&reader{Key: k}).members(reply), nil
+	return MembersOf(k.Type, reply), nil
 }
 
 // SizeBytes returns about how much a key of a cluster takes on one replica, with all its members.
@@ -131,9 +132,15 @@ func (r *reader) batch(command func(count string) []string) []any {
 	return nil
 }
 
-func (r *reader) members(reply any) []Member {
-	return slices.Collect(slices.Chunk(words(reply), widths[r.Type]))
+// MembersOf returns the members in a reply about a list, set, hash or sorted set.
+func MembersOf(kind string, reply any) []Member {
+	return slices.Collect(slices.Chunk(words(reply), widths[kind]))
 }
+
+const shifted = " has changed while it was read, so only its beginning is there: pause the programs that use it, and try again"
+
+// HasShifted reports whether the members were refused because their ranks have changed.
+func HasShifted(r Refusal) bool { return strings.HasSuffix(string(r), shifted) }
 
 func (r *reader) scan() {
 	for cursor := "0"; ; {
@@ -141,7 +148,7 @@ func (r *reader) scan() {
 		if len(reply) != 2 {
 			return
 		}
-		r.emit(r.members(reply[1])...)
+		r.emit(MembersOf(r.Type, reply[1])...)
 		if cursor = text(reply[0]); cursor == "0" {
 			return
 		}
@@ -152,11 +159,11 @@ func (r *reader) scan() {
 func (r *reader) byRank(command string, options ...string) {
 	var next Member
 	for from := 0; ; from += r.count {
-		members := r.members(r.batch(func(string) []string {
+		members := MembersOf(r.Type, r.batch(func(string) []string {
 			return append([]string{command, r.Name, strconv.Itoa(from), strconv.Itoa(from + r.count)}, options...)
 		}))
 		if next != nil && (len(members) == 0 || !slices.Equal(members[0], next)) {
-			r.fail(Refusal("the " + r.Type + " has changed while it was read, so only its beginning is there: pause the programs that use it, and try again"))
+			r.fail(Refusal("the " + r.Type + shifted))
 		}
 		if r.emit(members[:min(len(members), r.count)]...); len(members) <= r.count {
 			return

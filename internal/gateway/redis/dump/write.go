@@ -67,6 +67,11 @@ func unclaimed(commands [][]string, replies []any) (again [][]string) {
 	return again
 }
 
+// Commands returns those that add members to a key of any server. The error is a Refusal.
+func Commands(key, kind string, members []Member) ([][]string, error) {
+	return Addition{Key: []byte(key), Type: kind, MaxWordBytes: math.MaxInt}.commands(members)
+}
+
 var adds = map[string]string{"list": "rpush", "set": "sadd", "hash": "hset", "zset": "zadd"}
 
 func (a Addition) commands(members []Member) (commands [][]string, _ error) {
