@@ -1,0 +1,116 @@
+package migration
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"sync"
+)
+
+// spool is a pipe through temporary files. Redis drops a replica that leaves much unread, and Kvasir takes a snapshot more slowly than Redis
+// sends it. One goroutine fills it, and one reads.
+type spool struct {
+	mu struct {
+		sync.Mutex
+		more sync.Cond
+		// segments has the files that are not read to their ends. err is why no more will come.
+		segments []*segment
+		err      error
+	}
+}
+
+type segment struct {
+	*os.File
+	read, written int64
+}
+
+const segmentBytes = 64 << 20
+
+func newSpool() *spool {
+	s := &spool{}
+	s.mu.more.L = &s.mu
+	return s
+}
+
+// fill copies a source until that fails. The reader gets the error after the last byte.
+func (s *spool) fill(from io.Reader) {
+	var last *segment
+	var err error
+	for buffer := make([]byte, 256<<10); err == nil; {
+		var n int
+		if n, err = from.Read(buffer); n > 0 {
+			if last, err = s.append(last, buffer[:n]); err != nil {
+				err = permanent{fmt.Errorf("cannot keep what Redis sends: %w; set TMPDIR to a directory with room for its snapshot", err)}
+			}
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.err = err
+	s.mu.more.Signal()
+}
+
+func (s *spool) append(last *segment, b []byte) (*segment, error) {
+	fresh := last == nil || last.written >= segmentBytes
+	if fresh {
+		file, err := os.CreateTemp(tempDir(), "kvctl-follow-")
+		if err != nil {
+			return nil, err
+		}
+		last = &segment{File: file}
+		_ = os.Remove(file.Name()) // so it goes away also if the process is killed
+	}
+	n, err := last.Write(b)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if last.written += int64(n); fresh {
+		s.mu.segments = append(s.mu.segments, last)
+	}
+	s.mu.more.Signal()
+	return last, err
+}
+
+// tempDir prefers /var/tmp, since /tmp is often in memory.
+func tempDir() string {
+	if info, err := os.Stat("/var/tmp"); os.Getenv("TMPDIR") == "" && err == nil && info.IsDir() {
+		return "/var/tmp"
+	}
+	return os.TempDir()
+}
+
+// Read implements io.Reader.
+func (s *spool) Read(into []byte) (int, error) {
+	first, unread, err := s.await()
+	if err != nil {
+		return 0, err
+	}
+	n, err := first.ReadAt(into[:min(int64(len(into)), unread)], first.read)
+	first.read += int64(n)
+	return n, err
+}
+
+func (s *spool) await() (_ *segment, unread int64, _ error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for {
+		switch all := s.mu.segments; {
+		case len(all) > 0 && all[0].read < all[0].written:
+			return all[0], all[0].written - all[0].read, nil
+		case len(all) > 1:
+			defer all[0].Close()
+			s.mu.segments = all[1:]
+		case s.mu.err != nil:
+			return nil, 0, s.mu.err
+		default:
+			s.mu.more.Wait()
+		}
+	}
+}
+
+// close gives the room back.
+// REQUIRES: fill has returned, and nobody reads.
+func (s *spool) close() {
+	for _, segment := range s.mu.segments {
+		segment.Close()
+	}
+}
