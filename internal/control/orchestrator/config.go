@@ -40,6 +40,9 @@ type Bootstrap struct {
 	FoundingNodes int `yaml:"founding_nodes" help:"data nodes that must have registered before the ring forms"`
 	// Vnodes is the number of vnodes, a power of two. Default 256.
 	Vnodes int `yaml:"vnodes" help:"number of vnodes, a power of two; fixed for the life of the cluster"`
+	// Administrator and AppTokenSHA256, unless they are "", give the cluster its first users.
+	Administrator  string `yaml:"administrator" help:"first user, who may do everything"`
+	AppTokenSHA256 string `yaml:"app_token_sha256" help:"hash, in hex, of a token for a first user app, who may read and write namespace default"`
 	// Settings are the first settings of the cluster. In files they are beside the keys above. Without
 	// min_capacity and max_capacity, which is the default, there is no auto-scaling group.
 	Settings topology.Settings `yaml:",inline"`
@@ -208,6 +211,7 @@ func (c *Config) Validate() error {
 	} else {
 		bad("bootstrap.vnodes", ring.CheckVnodes(uint32(q)))
 	}
+	bad("bootstrap", c.Bootstrap.checkUsers())
 	s, err := c.Bootstrap.settings()
 	bad("bootstrap", err)
 	if s.Access == topology.AccessOn && c.TLS == (secure.TLSFiles{}) {

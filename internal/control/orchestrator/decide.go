@@ -31,6 +31,8 @@ func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topology
 			return formRing(s.Topology, nodes)
 		}
 		return nil, nil
+	case s.Topology.Access == nil && cfg.Bootstrap.Administrator != "":
+		return firstUsers(s, &cfg.Bootstrap, v.nowMillis)
 	}
 	v.grace = grace(s, v)
 	for _, loop := range []func(*clusterstate.State, view) *topologyv1.Command{
