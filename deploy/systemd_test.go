@@ -33,7 +33,7 @@ func TestBackupDirectory(t *testing.T) {
 	}
 }
 
-// The settings and units of docs/operate/production.md start today's programs, with certificates made as it says.
+// The units start today's programs, with the examples and with what kvctl cluster prepare writes.
 func TestProduction(t *testing.T) {
 	bin, err := programs.Today()
 	if err != nil {
@@ -56,20 +56,13 @@ func TestProduction(t *testing.T) {
 		}
 		return string(b)
 	}
-	kvctl := filepath.Join(bin, "kvctl")
-	run(kvctl, "tls", "init")
-	run(kvctl, "tls", "issue", "node", "kv1", "--host", "kv1")
-	if err := os.CopyFS(filepath.Join(dir, "kv1", "tls"), os.DirFS(filepath.Join(dir, "tls", "node", "kv1"))); err != nil {
-		t.Fatal(err)
-	}
-	onThisMachine := strings.NewReplacer("/etc/kvasir", filepath.Join(dir, "kv1"), "/usr/local/bin", bin, "GOSSIP_KEY", "MDEyMzQ1Njc4OWFiY2RlZg==")
-	page := read("../docs/operate/production.md")
-	for _, program := range []string{"kvnode", "kvorch"} {
-		settings, unit := read("systemd/"+program+".yaml"), read("systemd/"+program+".service")
-		if !strings.Contains(page, "```yaml\n"+settings+"```") {
-			t.Errorf("docs/operate/production.md does not show %s.yaml as it is", program)
-		}
-		if err := os.WriteFile(filepath.Join(dir, "kv1", program+".yaml"), []byte(onThisMachine.Replace(settings)), 0o600); err != nil {
+	run(filepath.Join(bin, "kvctl"), "cluster", "prepare", "kv1", "kv2", "kv3")
+	kv1 := filepath.Join(dir, "cluster", "hosts", "kv1")
+	onThisMachine := strings.NewReplacer("/etc/kvasir", kv1, "/usr/local/bin", bin, "GOSSIP_KEY", "MDEyMzQ1Njc4OWFiY2RlZg==")
+	for _, file := range []string{kv1 + "/kvnode.yaml", kv1 + "/kvorch.yaml", "systemd/kvnode.yaml", "systemd/kvorch.yaml"} {
+		program := strings.TrimSuffix(filepath.Base(file), ".yaml")
+		settings, unit := read(file), read("systemd/"+program+".service")
+		if err := os.WriteFile(filepath.Join(kv1, program+".yaml"), []byte(onThisMachine.Replace(settings)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		of := func(key string) string {

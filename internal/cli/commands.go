@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/importexport"
 	"github.com/kvasirdb/kvasir/internal/cli/links"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
+	"github.com/kvasirdb/kvasir/internal/cli/prepare"
 	"github.com/kvasirdb/kvasir/internal/cli/records"
 	"github.com/kvasirdb/kvasir/internal/cli/recovery"
 	"github.com/kvasirdb/kvasir/internal/cli/reports"
@@ -38,14 +39,15 @@ func (a *App) commands() []commandGroup {
 	}
 	return []commandGroup{{"Records", []connect.NewCommand{
 		records.Put, records.Get, records.Del, records.TTL, records.Incr,
-		records.Append, records.Transaction, records.Lock, records.Scan, watch.Watch, importexport.Import, importexport.Export,
+		records.Append, records.Transaction, records.Lock, records.Scan, watch.Watch, importexport.Import, importexport.Export, importexport.Compare,
 		connect.Parent("report", "Count, list and sum records on the reporting nodes", reports.ReportHelp, `  kvctl report count -n orders
   kvctl report scan -n orders --prefix 2026/ --where 'total > 1000' --limit 20
   kvctl report aggregate -n orders --by country --measure count --measure 'sum(total)'`,
 			reports.ReportCount, reports.ReportScan, reports.ReportAggregate),
 	}}, {"Cluster", []connect.NewCommand{
-		connect.Parent("cluster", "Show the cluster as a whole, or restart it", "", "  kvctl cluster status --watch\n  kvctl cluster roll --dry-run",
-			nodes.ClusterStatus, nodes.ClusterRoll),
+		connect.Parent("cluster", "Prepare a cluster, show it as a whole, or restart it", "",
+			"  kvctl cluster prepare kv1 kv2 kv3\n  kvctl cluster status --watch\n  kvctl cluster roll --dry-run",
+			prepare.ClusterPrepare, nodes.ClusterStatus, nodes.ClusterRoll),
 		connect.Parent("node", "Show nodes, and drain, remove or replace them",
 			`Shows the cluster's nodes, and moves their data to other nodes. A node is named by its name, or by
 its incarnation as #17: the number that the cluster gives to a data directory once.`, `  kvctl node ls

@@ -10,7 +10,7 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
 if [ -d /run/systemd/system ] && systemctl --quiet is-active kvnode.service kvorch.service; then
 	echo "Kvasir was not restarted. Once all machines have the new version, run: kvctl cluster roll"
 else
-	echo "Kvasir is not started. With /etc/kvasir/kvnode.yaml as in /usr/share/doc/kvasir/examples, run: systemctl enable --now kvnode"
+	echo "Kvasir is not started. kvctl cluster prepare writes its settings, and a script that starts it."
 fi
 if grep -qs '^ExecStart=/usr/local/bin/' /etc/systemd/system/kvnode.service /etc/systemd/system/kvorch.service; then
 	echo "Units in /etc/systemd/system still run the programs in /usr/local/bin, also after a roll. Delete these units and programs."

@@ -72,7 +72,6 @@ var signatures = []struct{ begin, name, advice string }{
 	{"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "an old Excel workbook", "save the sheet as CSV UTF-8"},
 	{"%PDF-", "a PDF", "export the table from the program that made it"},
 	{"SQLite format 3\x00", "an SQLite database", "write the table with: sqlite3 -csv -header FILE 'select …'"},
-	{"REDIS0", "a dump of Redis", "docs/use/import-export.md shows how to convert it"},
 	{"PGDMP", "a dump of PostgreSQL", "write the table with \\copy … csv header"},
 	{"Obj\x01", "an Avro file", "convert it to JSON lines first"},
 	{"\xfd7zXZ\x00", "compressed by xz", "unpack it first: xz -dc FILE | kvctl import -"},

@@ -129,14 +129,13 @@ func TestCheck(t *testing.T) {
 
 func TestRefuse(t *testing.T) {
 	for file, want := range map[string]string{
-		"PK\x03\x04\x14\x00 ... notes.txt":              "a zip archive",
-		"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1":              "an old Excel workbook",
-		"%PDF-1.7\n":                                    "a PDF",
-		"\n<!DOCTYPE html><title>Log in</title>":        "a web page",
-		"<?xml version=\"1.0\"?>":                       "XML",
-		"REDIS0011\xfa\tredis-ver":                      "a dump of Redis",
-		"BMW,1\n":                                       "",
-		words:                                           "",
+		"PK\x03\x04\x14\x00 ... notes.txt":       "a zip archive",
+		"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1":       "an old Excel workbook",
+		"%PDF-1.7\n":                             "a PDF",
+		"\n<!DOCTYPE html><title>Log in</title>": "a web page",
+		"<?xml version=\"1.0\"?>":                "XML",
+		"BMW,1\n":                                "",
+		words:                                    "",
 		strings.Repeat("x", 257) + "ustar\x0000 and on": "a tar archive",
 	} {
 		in, _, err := input.Unpack(strings.NewReader(file))

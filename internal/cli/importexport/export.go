@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -19,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/reports"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 )
@@ -48,9 +50,10 @@ type exportFlags struct {
 func Export(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &exportFlags{}
 	var format, from, valueAs string
+	var redis redisFlags
 	cmd := &cobra.Command{
-		Use:   "export",
-		Short: "Write records as rows, in key order",
+		Use:   "export [REDIS]",
+		Short: "Write records as rows, in key order, or into a Redis",
 		Long: `Writes records to stdout as rows, in key order. Importing them again creates the same records,
 except for JSON objects that are written as columns.
 
@@ -75,14 +78,29 @@ given. --timeout applies to each request (default 30s).
 
 --from reporting reads the reporting nodes, so the export does not slow down reads and writes. The
 rows of each node belong to one snapshot, and include every write that was acknowledged before (see
-kvctl report).`,
+kvctl report).
+
+With an address as in kvctl import, the keys are written into that Redis, with their databases,
+types and expiries. --follow keeps it equal to the namespace: to switch, stop the writers and press
+Ctrl-C. Each change copies its whole key, and the end takes about five seconds.`,
 		Example: `  kvctl export > people.csv
   kvctl export --format tsv --key-column 1 > packages.tsv
   kvctl export --format csv --header key,value > records.csv
   kvctl export --format csv --key-column email --header "$(head -1 people.csv)"
   kvctl export --format jsonl -n archive --prefix 2026/ | gzip > archive.jsonl.gz
-  kvctl export --from reporting --format parquet -n orders > orders.parquet`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+  kvctl export --from reporting --format parquet -n orders > orders.parquet
+  kvctl export redis://localhost:6379 -n redis --replace --follow`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch i := slices.IndexFunc(forRows, cmd.Flags().Changed); {
+			case len(args) > 0 && !anyAddress.MatchString(args[0]):
+				return terminal.Usagef("the argument is the address of a Redis: to write a file, use kvctl export > %s", parse.ShellWord(args[0]))
+			case len(args) > 0 && i >= 0:
+				return terminal.Usagef("--%s cannot be used with a Redis", forRows[i])
+			case len(args) > 0:
+				return exportToRedis(cmd.Context(), term, cluster, args[0], f.Namespace, redis, connect.BulkTimeoutOf(cluster, cmd))
+			case redis != redisFlags{}:
+				return terminal.Usagef("--replace, --follow and the flags that begin with --redis need the address of a Redis")
+			}
 			if err := f.complete(cmd, format, from, valueAs); err != nil {
 				return err
 			}
@@ -110,8 +128,14 @@ kvctl report).`,
 	l.BoolVar(&f.text, "text", false, "with parquet: columns of text instead of bytes; records that are not UTF-8 are refused")
 	l.StringVar(&f.Prefix, "prefix", "", "only keys that begin with this")
 	f.AddStaleness(cmd)
+	redis.add(cmd)
+	l.BoolVar(&redis.replace, "replace", false, "into a Redis: delete its other keys")
+	l.BoolVar(&redis.follow, "follow", false, "keep a Redis equal to the namespace, until Ctrl-C")
 	return cmd
 }
+
+// forRows are the flags that have no meaning for an export into a Redis.
+var forRows = strings.Fields("format from key-column header value-as expires text prefix max-staleness r read-repair")
 
 // complete reads the flags that are words, and refuses flags that contradict each other.
 func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string) error {

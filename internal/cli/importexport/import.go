@@ -1,4 +1,5 @@
-// Package importexport has kvctl import and kvctl export. The formats of the files are in internal/bulk.
+// Package importexport has kvctl import, export and compare. The formats of the files are in internal/bulk, and the work with a running
+// Redis is in internal/migration.
 package importexport
 
 import (
@@ -17,6 +18,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/migration"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 )
 
 const keyColumnWords = "column of the key in tsv and csv: its number, from 1, or with --header its name"
@@ -26,7 +29,7 @@ func Import(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	in := &importFlags{}
 	cmd := &cobra.Command{
 		Use:   "import FILE|-",
-		Short: "Store the rows of a file",
+		Short: "Store the rows of a file, or the keys of a Redis",
 		Long: `Stores the rows of a file, or of stdin (-): tsv, csv, a sheet of an Excel workbook (xlsx), JSON
 objects or Parquet, plain or compressed with gzip, zstd or bzip2. If the file can be read in several
 ways, nothing is stored, and the message names the flag that decides.
@@ -46,10 +49,14 @@ recognised, and so are exports of DynamoDB to S3. Such a file is read twice, and
 copied to a temporary file. --format redis reads what redis-cli --csv answers to ECHO, GET and
 PEXPIRETIME of each key.
 
-A running Redis: instead of a file, name redis://HOST:PORT/DATABASE, or rediss:// for TLS. The
-password comes from the address or from REDISCLI_AUTH. All types are copied, with their expiry, into
-a namespace that was created with --redis. Redis is only read, and not at one moment. Any node of a
-Redis Cluster leads to all its primaries. valkey:// and valkeys:// work, too.
+A running Redis: instead of a file, name redis://HOST:PORT/DATABASE, or rediss:// for TLS, of a
+server, a Sentinel or any node of a cluster. The password comes from the address or from
+REDISCLI_AUTH. All types are copied, with their expiry, into a namespace with --redis. Redis is only
+read. Begin with --dry-run, which needs no cluster. An RDB file of Redis or Valkey works, too.
+
+With --follow, the namespace is kept equal to all databases, or to the one in the address. To
+switch, stop the writers and press Ctrl-C: the exit code is 0 if the namespace has all. After an
+interruption, the same command continues.
 
 parquet: the columns key and value, or those of --key-column and --value-column. Without a column
 value, the value is a JSON object of all other columns. The column expires, or the one of
@@ -66,7 +73,9 @@ Rows from a pipe are stored as they come.`,
 		Example: `  kvctl import packages.tsv
   kvctl import people.csv --header --key-column email --value-as json
   kvctl import users.jsonl.gz --key-field id -n users
-  kvctl import redis://localhost:6379/0 -n redis
+  kvctl import redis://localhost:6379 --dry-run
+  kvctl import redis://localhost:6379 --follow -n redis
+  kvctl import dump.rdb -n redis
   etcdctl get "" --prefix -w json | kvctl import - -n users
   psql -c '\copy users to stdout csv' | kvctl import - --format csv -n users`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -91,9 +100,18 @@ func importFile(
 	fromRedis := anyAddress.MatchString(file)
 	switch {
 	case fromRedis:
-		in, err = openRedis(ctx, file, cluster.Getenv("REDISCLI_AUTH"), flags.redis, timeout)
+		var r *migration.Redis
+		switch r, err = flags.redis.open(ctx, cluster, file, timeout); {
+		case err != nil:
+		case flags.redis.dryRun:
+			return survey(ctx, term, cluster, r, f.Namespace, flags.redis)
+		case flags.redis.follow:
+			return follow(ctx, term, cluster, r, f.Namespace, flags, timeout)
+		default:
+			in, err = openRedis(ctx, r)
+		}
 	case flags.redis != redisFlags{}:
-		err = terminal.Usagef("--replace and the flags that begin with --redis need a running Redis, not a file")
+		err = terminal.Usagef("--replace, --follow, --dry-run and the flags that begin with --redis need a running Redis, not a file")
 	default:
 		in, err = openRows(ctx, term.Stdin, file, flags)
 	}
@@ -117,12 +135,15 @@ func importFile(
 	}
 	defer c.Close()
 	im := &importer{
-		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags, fromRedis: fromRedis,
+		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags, fromRedis: fromRedis, namesKeys: fromRedis || in.snapshot != nil,
 		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
 		progress: terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
 		refusals: refusals{forPrograms: term.Format != terminal.OutputTable},
 	}
 	ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace))
+	if in.snapshot != nil {
+		in.snapshot.namespace, in.snapshot.databases = cmp.Or(f.Namespace, topology.DefaultNamespace), database.In(ns)
+	}
 	im.usuallyExpire = ns == nil || ns.TTL > 0
 	if ns != nil && t.Formed() {
 		im.order = t.LoadOrder(ns)
@@ -163,7 +184,7 @@ func (im *importer) conclude(ctx context.Context, term *terminal.Terminal, in *r
 	if im.progress.Rows.Load() == 0 {
 		term.Warn("the input has no rows")
 	}
-	if note := im.total(); note != "" && !im.fromRedis {
+	if note := im.total(); note != "" && !im.namesKeys {
 		term.Warn("%s", note)
 	}
 	omissions := append(in.omissions, im.unfinished()...)

@@ -23,6 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/workbook"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 )
 
 // fileKind is the format of a file.
@@ -61,6 +62,8 @@ type rowsInput struct {
 	size      int64        // 0 if it is not known
 	read      atomic.Int64 // bytes
 	closers   []io.Closer
+	// snapshot is the source if that is an RDB file.
+	snapshot *snapshotSource
 }
 
 func (in *rowsInput) close() {
@@ -162,6 +165,10 @@ func (in *rowsInput) open(stdin io.Reader, file string, f *importFlags) error {
 		}
 		in.style = nameOf(file) + " as xlsx"
 		return in.openWorkbook(body, f)
+	}
+	if head, _ := body.Peek(9); rdb.Is(head) {
+		in.style = nameOf(file) + " as a snapshot of Redis"
+		return in.openSnapshot(body, regular, f)
 	}
 	if err := input.Refuse(body); err != nil {
 		return err

@@ -32,7 +32,7 @@ type importFlags struct {
 }
 
 func (f *importFlags) add(cmd *cobra.Command) {
-	f.redis.add(cmd)
+	f.redis.addForImport(cmd)
 	l := cmd.Flags()
 	l.Var(terminal.Parsed(&f.kind, "format", parseFileKind), "format", "tsv, csv, xlsx, jsonl, json, parquet, or redis for answers of redis-cli --csv "+
 		"(default: detected from the file's name or content)")

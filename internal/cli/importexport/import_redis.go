@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
+	"github.com/kvasirdb/kvasir/internal/migration"
 )
 
 // redisKeys is how many keys are asked for at once.
@@ -23,48 +24,32 @@ const redisKeys = 200
 
 // redisSource is a database of a running Redis, or a Redis Cluster. Its lines are its rows, as an export would have them.
 type redisSource struct {
-	dialer *redisDialer
-	// hosts are the servers to read, and conn leads to the present one. owners is set if they are the primaries of a cluster.
-	hosts, owners []string
-	conn          redis.Conn
-	next          func() (rows.Row, error, bool)
-	line          int
+	server *migration.Redis
+	// conn leads to the primary of the layout that is being read.
+	layout migration.Layout
+	conn   redis.Conn
+	next   func() (rows.Row, error, bool)
+	line   int
 	// lacksFieldExpiry is set once the present server has refused HPEXPIRETIME. expiring is set if the present key has fields that expire.
 	lacksFieldExpiry, expiring bool
 	// expiryDenied is set once a server has not permitted HPEXPIRETIME.
 	expiryDenied bool
 }
 
-func openRedis(ctx context.Context, address, password string, f redisFlags, timeout time.Duration) (*rowsInput, error) {
-	d, err := newRedisDialer(address, password, f, timeout)
+func openRedis(ctx context.Context, r *migration.Redis) (*rowsInput, error) {
+	layout, err := r.Layout(ctx)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := d.dial(ctx, d.url.Host)
-	if err != nil {
+	s := &redisSource{server: r, layout: layout}
+	in := &rowsInput{Source: s, style: r.String()}
+	if r.Mode == "cluster" {
+		in.style += ", a Redis Cluster of " + display.Plural(len(layout.Primaries), "shard")
+	} else if err := s.noteOtherDatabases(ctx, in); err != nil {
 		return nil, err
-	}
-	defer conn.Close()
-	s := &redisSource{dialer: d, hosts: []string{d.url.Host}}
-	in := &rowsInput{Source: s, style: d.name(d.url.Host)}
-	if !f.oneNode && isCluster(conn) {
-		if s.owners, err = d.owners(conn); err != nil {
-			return nil, errPrimaries(err)
-		}
-		s.hosts = slices.Compact(slices.Sorted(slices.Values(s.owners)))
-		in.style += ", a Redis Cluster of " + display.Plural(len(s.hosts), "shard")
-	}
-	others, err := d.otherDatabases(conn)
-	switch named := len(d.url.Path) > 1; {
-	case others != "" && named:
-		in.notes = []string{others}
-	case others != "":
-		in.omissions = []string{others}
-	case err != nil && !named && s.owners == nil:
-		in.notes = []string{"only database 0 is imported, and Redis does not say whether others have keys: " + err.Error()}
 	}
 	s.next, _ = iter.Pull2(func(yield func(rows.Row, error) bool) { // like the reader of a pipe, it may be left behind
-		for _, host := range s.hosts {
+		for _, host := range layout.Primaries {
 			if err := s.readServer(ctx, host, func(row rows.Row) { yield(row, nil) }); err != nil { // nobody stops the iterator
 				yield(rows.Row{}, err)
 				return
@@ -76,6 +61,31 @@ func openRedis(ctx context.Context, address, password string, f redisFlags, time
 		}
 	})
 	return in, nil
+}
+
+// noteOtherDatabases says which databases have keys that are not imported.
+func (s *redisSource) noteOtherDatabases(ctx context.Context, in *rowsInput) error {
+	conn, err := s.server.Dial(ctx, s.layout.Primaries[0])
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	own, named := max(s.server.Database, 0), s.server.Database != migration.AllDatabases
+	spaces, err := migration.Keyspaces(conn)
+	others := display.Convert(slices.DeleteFunc(spaces, func(k migration.Keyspace) bool { return k.Database == own }), func(k migration.Keyspace) string {
+		return fmt.Sprintf("%d in database %d", k.Keys, k.Database)
+	})
+	text := fmt.Sprintf("only database %d is imported, and Redis has further keys (%s): copy all with --follow, or each by itself, with /NUMBER at the end of the address",
+		own, strings.Join(others, ", "))
+	switch {
+	case len(others) > 0 && named:
+		in.notes = []string{text}
+	case len(others) > 0:
+		in.omissions = []string{text}
+	case err != nil && !named:
+		in.notes = []string{"only database 0 is imported, and Redis does not say whether others have keys: " + err.Error()}
+	}
+	return nil
 }
 
 // Next implements rows.Source.
@@ -91,9 +101,9 @@ func (s *redisSource) Next() (rows.Row, error) {
 }
 
 func (s *redisSource) readServer(ctx context.Context, host string, emit func(rows.Row)) error {
-	conn, err := s.dialer.dial(ctx, host)
-	if err != nil && s.owners != nil {
-		return errPrimaries(err)
+	conn, err := s.server.Dial(ctx, host)
+	if err != nil && s.server.Mode == "cluster" {
+		return migration.ErrPrimaries(err)
 	} else if err != nil {
 		return err
 	}
@@ -113,10 +123,7 @@ func (s *redisSource) readServer(ctx context.Context, host string, emit func(row
 			return err
 		}
 	}
-	if s.owners == nil {
-		return nil
-	}
-	return s.dialer.checkSettled(conn, s.owners)
+	return s.server.CheckSettled(conn, s.layout)
 }
 
 func (s *redisSource) readKeys(keys []string, emit func(rows.Row)) error {

@@ -53,8 +53,8 @@ type importer struct {
 	progress  *terminal.Progress
 	refusals  refusals
 	flags     *importFlags
-	// fromRedis is set if the user cannot look lines up.
-	fromRedis bool
+	// fromRedis is set for a running one. namesKeys is set if the user cannot look lines up.
+	fromRedis, namesKeys bool
 	// usuallyExpire is set if the namespace has a default time to live.
 	usuallyExpire bool
 
@@ -215,7 +215,7 @@ func costOf(row rows.Row) int64 {
 }
 
 func (im *importer) refuse(row rows.Row, why error) {
-	if row.Type != "" || im.fromRedis && row.Err == nil {
+	if row.Type != "" || im.namesKeys && row.Err == nil {
 		why = fmt.Errorf("key %.100q: %w", row.Key, why)
 	}
 	im.refusals.add(im.progress, row.Line, why)

@@ -24,7 +24,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 type watchFlags struct {
@@ -71,7 +70,7 @@ With -o json each change is one line. Its kind is put, del, listing, listed or w
 			if err != nil {
 				return err
 			}
-			turnFeedOn(cmd.Context(), term, cluster, cmp.Or(f.Namespace, topology.DefaultNamespace))
+			connect.TurnFeedOn(cmd.Context(), term, cluster, cmp.Or(f.Namespace, topology.DefaultNamespace))
 			c, err := cluster.OpenClient(cmd.Context(), cluster.Timeout)
 			if err != nil {
 				return err
@@ -93,21 +92,6 @@ With -o json each change is one line. Its kind is put, del, listing, listed or w
 	l.BoolVar(&f.watermarks, "watermarks", false, "also show each second up to which time all changes have been shown")
 	cmd.AddCommand(watchLs(term, cluster))
 	return cmd
-}
-
-// watchFeed is how long a namespace keeps its changes if a watch turns its feed on.
-const watchFeed = 10 * time.Minute
-
-// turnFeedOn gives a namespace a feed unless it has one. If that fails, as for lack of the right, the watch says what is missing.
-func turnFeedOn(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, name string) {
-	t, err := cluster.Topology(ctx)
-	if err != nil || t.Namespace(name) == nil || t.Namespace(name).Feed.On() {
-		return
-	}
-	set := &adminv1.NamespaceSettings{FeedMs: new(uint64(watchFeed.Milliseconds()))}
-	if _, err := cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: name, Settings: set}); err == nil {
-		term.Sayf("namespace %s now keeps its changes for %s, which slows its writes a little; to end that: kvctl namespace set %[1]s --feed off", name, display.DurationText(watchFeed))
-	}
 }
 
 // keys returns the range that the arguments select.

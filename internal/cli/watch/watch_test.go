@@ -42,7 +42,7 @@ func testWatch(t *testing.T, f *clitest.Cluster) {
 			t.Errorf("the watch shows\n%s\nwant\n%s", got, lines)
 		}
 	}
-	f.Run("watch", "k", "--until", "now").Want(t, 0, "namespace default now keeps its changes")
+	f.Run("watch", "k", "--until", "+1s").Want(t, 0, "namespace default now keeps its changes")
 	f.Run("namespace", "set", "default", "--feed", "off").Want(t, 0)
 	f.PutAll("old")
 	f.Run("namespace", "set", "default", "--feed", "1h").Want(t, 0)

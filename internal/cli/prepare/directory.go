@@ -1,0 +1,196 @@
+package prepare
+
+import (
+	"bytes"
+	"crypto/rand"
+	"crypto/sha256"
+	"embed"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"text/template"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/transport/authority"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
+)
+
+// The files of a directory.
+const (
+	planFile, tokenFile, gossipFile = "cluster.yaml", "app.token", "gossip.key"
+	authorityDir, hostsDir          = "tls", "hosts"
+)
+
+const (
+	nodePort, redisPort, httpPort = "7400", "7404", "7405"
+	defaultName                   = "kvasir"
+	administrator                 = "admin"
+	validFor                      = 365 * 24 * time.Hour
+)
+
+// plan is what later runs need to know of the first one.
+type plan struct {
+	// Name is in all certificates. Hosts are in the order of their nodes, and Founders counts those of the first run.
+	Name     string   `yaml:"name"`
+	Hosts    []string `yaml:"hosts"`
+	Founders int      `yaml:"founders"`
+}
+
+// directory has the files of a cluster.
+type directory struct {
+	plan
+	path  string
+	renew bool
+	// These are set by write.
+	authority        *authority.Authority
+	administrator    secure.TLSFiles
+	token, gossipKey string
+}
+
+func (d *directory) load() error {
+	b, err := os.ReadFile(filepath.Join(d.path, planFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err == nil {
+		err = yaml.Unmarshal(b, &d.plan)
+	}
+	if err == nil && (d.Founders < 1 || d.Founders > len(d.Hosts)) {
+		err = errors.New("founders: want 1 to the number of hosts")
+	}
+	if err != nil {
+		return fmt.Errorf("cannot read %s: %w", filepath.Join(d.path, planFile), err)
+	}
+	return nil
+}
+
+func (d *directory) nodeOf(host string) string {
+	return fmt.Sprint("node", slices.Index(d.Hosts, host)+1)
+}
+
+// orchestrators returns their hosts: three, or one.
+func (d *directory) orchestrators() []string {
+	if d.Founders < 3 {
+		return d.Hosts[:1]
+	}
+	return d.Hosts[:3]
+}
+
+func addresses(hosts []string, port string) []string {
+	return display.Convert(hosts, func(host string) string { return net.JoinHostPort(host, port) })
+}
+
+// write writes the files that are missing. The plan is the last one, so a run that has failed can be repeated.
+func (d *directory) write() error {
+	if err := d.secrets(); err != nil {
+		return err
+	}
+	admin, err := d.certificate(authority.Client, administrator)
+	if err != nil {
+		return err
+	}
+	d.administrator = admin.Files
+	for _, host := range d.Hosts {
+		if err := d.writeHost(host); err != nil {
+			return err
+		}
+	}
+	b, err := yaml.Marshal(d.plan)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(filepath.Join(d.path, planFile), b, 0o600)
+}
+
+// secrets reads those of the cluster. They are made only for a new one: other keys would keep a new host out.
+func (d *directory) secrets() (err error) {
+	_, planned := os.Stat(filepath.Join(d.path, planFile))
+	isNew := errors.Is(planned, fs.ErrNotExist)
+	if err := os.MkdirAll(d.path, 0o700); err != nil {
+		return err
+	}
+	if d.authority, err = authority.Open(filepath.Join(d.path, authorityDir)); errors.Is(err, authority.ErrNone) && isNew {
+		d.authority, err = authority.Create(filepath.Join(d.path, authorityDir), authority.DefaultCluster)
+	}
+	secret := func(name, fresh string) string {
+		var b []byte
+		if path := filepath.Join(d.path, name); err == nil && isNew {
+			err = writeNew(path, []byte(fresh+"\n"))
+		}
+		if err == nil {
+			b, err = os.ReadFile(filepath.Join(d.path, name))
+		}
+		return strings.TrimSpace(string(b))
+	}
+	key := make([]byte, 32)
+	rand.Read(key)
+	d.token, d.gossipKey = secret(tokenFile, connect.TokenPrefix+rand.Text()), secret(gossipFile, base64.StdEncoding.EncodeToString(key))
+	if err != nil && !isNew {
+		return fmt.Errorf("%w: restore it from your copy of %s", err, d.path)
+	}
+	return err
+}
+
+// writeNew writes a file unless it exists.
+func writeNew(path string, content []byte) error {
+	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return atomicfile.Write(path, content, 0o600)
+}
+
+func (d *directory) certificate(kind authority.Kind, name string, hosts ...string) (*authority.Certificate, error) {
+	if c, err := d.authority.Find(kind, name); !d.renew && !errors.Is(err, fs.ErrNotExist) && (err != nil || len(hosts) == 0 || slices.Contains(c.Hosts, hosts[0])) {
+		return c, err
+	}
+	return d.authority.Issue(kind, name, hosts, validFor)
+}
+
+//go:embed templates
+var templateFiles embed.FS
+
+var templates = template.Must(template.New("").Funcs(template.FuncMap{"at": net.JoinHostPort, "next": func(i int) int { return i + 1 }}).ParseFS(templateFiles, "templates/*"))
+
+func (d *directory) writeHost(host string) error {
+	dir, orchestrator := filepath.Join(d.path, hostsDir, host), slices.Index(d.orchestrators(), host)
+	c, err := d.certificate(authority.Node, d.nodeOf(host), host, d.Name)
+	if err == nil {
+		err = os.MkdirAll(filepath.Join(dir, "tls"), 0o700)
+	}
+	if err != nil {
+		return err
+	}
+	for _, path := range []string{c.Files.CA, c.Files.Key, c.Files.Cert} {
+		b, err := os.ReadFile(path)
+		if err == nil {
+			err = atomicfile.Write(filepath.Join(dir, "tls", filepath.Base(path)), b, 0o600)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	values, names := map[string]any{
+		"Host": host, "Node": d.nodeOf(host), "Orchestrator": orchestrator + 1, "Orchestrators": d.orchestrators(), "Founders": d.Founders,
+		"GossipKey": d.gossipKey, "Administrator": administrator, "TokenHash": fmt.Sprintf("%x", sha256.Sum256([]byte(d.token))),
+	}, []string{"install.sh", "kvnode.yaml"}
+	if orchestrator >= 0 {
+		names = append(names, "kvorch.yaml")
+	}
+	for _, name := range names {
+		var b bytes.Buffer
+		if err := errors.Join(templates.ExecuteTemplate(&b, name+".tmpl", values), writeNew(filepath.Join(dir, name), b.Bytes())); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,74 @@
+package prepare_test
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/cli"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/transport/authority"
+)
+
+// filesOf returns the contents of all files in a directory. Others must not be able to read any key.
+func filesOf(t *testing.T, dir string) map[string]string {
+	all := map[string]string{}
+	if err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		if info, _ := d.Info(); info.Mode()&0o077 != 0 && filepath.Ext(path) != ".pem" {
+			t.Errorf("%s has the mode %s", path, info.Mode())
+		}
+		b, err := os.ReadFile(path)
+		all[strings.TrimPrefix(path, dir+"/")] = string(b)
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+func TestPrepare(t *testing.T) {
+	dir, config := filepath.Join(t.TempDir(), "cluster"), t.TempDir()
+	run := func(line string) clitest.Ran {
+		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields(strings.Replace(line, "prepare", "cluster prepare --dir "+dir, 1))...)
+	}
+	run("prepare").Want(t, 2, "name its hosts")
+	run("prepare kv1,kv2").Want(t, 2, "no host name")
+	run("prepare ../kv1").Want(t, 2, "no host name")
+	run("prepare kv1 KV2 10.0.0.3 kv1 --name kv.example.com").Want(t, 0, "for host in kv1 kv2 10.0.0.3;", "@kv.example.com:7404/0?ssl_ca_certs=ca.pem")
+	if err := os.WriteFile(dir+"/hosts/kv1/kvnode.yaml", []byte("edited"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	before := filesOf(t, dir)
+	run("prepare kv4 --name other").Want(t, 2, "--renew")
+	run("prepare kv2 kv4").Want(t, 0, "for host in kv4;", "ring apply --add node4", strings.TrimSpace(before["app.token"]))
+	run("context ls").Want(t, 0, "production", "kv4:7400")
+	after := filesOf(t, dir)
+	for name, content := range before {
+		if after[name] != content && name != "cluster.yaml" {
+			t.Errorf("another host has changed %s", name)
+		}
+	}
+	if node := after["hosts/kv4/kvnode.yaml"]; !strings.Contains(node, strings.TrimSpace(before["gossip.key"])) || strings.Contains(node, "kv4:7390") || after["hosts/kv4/kvorch.yaml"] != "" {
+		t.Errorf("kv4 has\n%s", node)
+	}
+
+	run("prepare --renew").Want(t, 0, "for host in kv1 kv2 10.0.0.3 kv4;")
+	for name, content := range filesOf(t, dir) {
+		if renewed := strings.HasPrefix(filepath.Base(name), "kvasir."); (after[name] != content) != renewed {
+			t.Errorf("%s is renewed: %t", name, !renewed)
+		}
+	}
+	if c, err := authority.Read(dir + "/hosts/kv4/tls/kvasir.pem"); err != nil || !slices.Contains(c.DNSNames, "kv.example.com") || !slices.Contains(c.DNSNames, "kv4") {
+		t.Errorf("the certificate of kv4: %v", err)
+	}
+	if err := os.Remove(dir + "/gossip.key"); err != nil {
+		t.Fatal(err)
+	}
+	run("prepare kv5").Want(t, 1, "gossip.key", "restore it")
+}
