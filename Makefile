@@ -24,7 +24,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages test-shipped portable packages lint lint-go lint-languages race overlay sim sim-replay sim-disks sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench clean
+.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-disks sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -70,6 +70,7 @@ test-deploy:
 	@$(GO) build -tags $(TAGS) -ldflags='-s -w' -o $(BIN)/deploy/ ./cmd/kvnode ./cmd/kvorch ./cmd/kvctl
 	@deploy/helm/test/test.sh chart
 	@deploy/packages/test.sh files
+	@deploy/release/test.sh
 
 # Some packages mostly wait, for processes or for time to pass: one more than there are processors runs at once, and so do
 # twice as many of the tests that can run beside others. Go links in two thirds of the time without the C compiler, which
@@ -176,6 +177,9 @@ image: ## Build the container image from static binaries (IMAGE=name ARCH=amd64 
 
 packages: ## Build the packages kvasir and kvasir-cli, as deb and rpm, into bin/packages/ (ARCH=amd64 or arm64)
 	@deploy/packages/build.sh $(BIN)/packages $(ARCH)
+
+release: ## Build what a release offers into bin/release/: archives, deb, rpm, chart, clients, checksums (PLATFORMS="linux/amd64 ..." for fewer)
+	@rm -rf $(BIN)/release && deploy/release/build.sh $(BIN)/release
 
 compose-up: image ## Run the compose cluster: 3 orchestrators, 5 nodes in 3 zones, a reporting node (AUTONOMY=1: it launches and ends nodes; SECURE=1: with TLS, users and rights)
 	@$(GO) build -tags $(TAGS) -o $(BIN)/ ./cmd/kvctl
