@@ -26,13 +26,17 @@ func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topology
 		return found(cfg, newID)
 	case !slices.Equal(s.Topology.Orchestrators, orchestrators(cfg)):
 		return setOrchestrators(s.Topology, cfg), nil
+	case s.Topology.Access == nil && cfg.Bootstrap.Administrator != "":
+		return addAdministrator(s, &cfg.Bootstrap, v.nowMillis)
 	case !s.Topology.Formed():
 		if nodes := founders(s.Topology, v.healthy); len(nodes) >= s.Topology.FoundingNodes {
-			return formRing(s.Topology, nodes)
+			cmd, err := formRing(s.Topology, nodes)
+			if err == nil {
+				err = addApp(cmd, s, &cfg.Bootstrap, v.nowMillis)
+			}
+			return cmd, err
 		}
 		return nil, nil
-	case s.Topology.Access == nil && cfg.Bootstrap.Administrator != "":
-		return firstUsers(s, &cfg.Bootstrap, v.nowMillis)
 	}
 	v.grace = grace(s, v)
 	for _, loop := range []func(*clusterstate.State, view) *topologyv1.Command{

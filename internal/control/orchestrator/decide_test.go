@@ -48,7 +48,7 @@ func settle(t *testing.T, s *clusterstate.State, cfg *Config, dead ...uint64) (_
 		if cmd == nil {
 			return s, steps
 		}
-		if m := cmd.GetMutations()[0]; m.GetFindHealth() == nil && m.GetSetCondition() == nil {
+		if m := append(cmd.GetMutations(), nil)[0]; m.GetFindHealth() == nil && m.GetSetCondition() == nil {
 			steps = append(steps, cmd.GetChange().GetSubject())
 		}
 		if s, _, err = s.Apply(cmd); err != nil {
@@ -370,5 +370,18 @@ func TestUnusedSlotsAreTrimmed(t *testing.T) {
 	}
 	if _, what := next(t, s, cfg, alive(s)); what != "" {
 		t.Errorf("and then: %q", what)
+	}
+}
+
+func TestTheAdministratorPrecedesTheRing(t *testing.T) {
+	cfg := testConfig(1)
+	cfg.Bootstrap.FoundingNodes, cfg.Bootstrap.Administrator, cfg.Bootstrap.AppTokenSHA256 = 1, "ann", strings.Repeat("ab", 32)
+	s, _ := settle(t, nil, &cfg)
+	if !slices.Equal(s.Topology.Access.Operators(), []string{"ann"}) || s.Topology.Formed() {
+		t.Fatalf("without nodes, the operators are %q", s.Topology.Access.Operators())
+	}
+	s, steps := settle(t, registerNode(t, s, "node1", "a"), &cfg)
+	if app := s.Topology.Access.User("app"); app == nil || len(app.Tokens) != 1 || !slices.Equal(steps, []string{"ring"}) {
+		t.Errorf("after %q, the application is %+v", steps, app)
 	}
 }

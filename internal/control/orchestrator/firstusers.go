@@ -26,24 +26,37 @@ func (b *Bootstrap) checkUsers() error {
 	return topology.CheckName("administrator", b.Administrator)
 }
 
-// firstUsers returns the command that adds those of the bootstrap settings.
-func firstUsers(s *clusterstate.State, b *Bootstrap, nowMillis int64) (*topologyv1.Command, error) {
-	r := &adminv1.ChangeAccessRequest{}
-	add := func(user, namespace string, rights topology.Rights) {
-		of, grant := &adminv1.AccessEdit_User{User: user}, &adminv1.NamedGrant{Namespace: namespace, Rights: rights.Proto()}
-		r.Edits = append(r.Edits, &adminv1.AccessEdit{Of: of, Edit: &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}}, &adminv1.AccessEdit{Of: of, Edit: &adminv1.AccessEdit_Grant{Grant: grant}})
-	}
-	add(b.Administrator, topology.AllNamespaces, topology.OfNamespace|topology.Operate)
-	if hash, _ := hex.DecodeString(b.AppTokenSHA256); len(hash) > 0 { // it was checked
-		add(firstApp, topology.DefaultNamespace, topology.Read|topology.Write)
-		token := &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "first", Hash: hash}}
-		r.Edits = append(r.Edits, &adminv1.AccessEdit{Of: &adminv1.AccessEdit_User{User: firstApp}, Edit: token})
-	}
-	u, err := s.UpdateAccess(r, nowMillis)
+// addAdministrator returns the command for that of the bootstrap settings. It precedes the ring, since somebody may have to ask why none forms.
+func addAdministrator(s *clusterstate.State, b *Bootstrap, nowMillis int64) (*topologyv1.Command, error) {
+	u, err := s.UpdateAccess(newUser(b.Administrator, topology.AllNamespaces, topology.OfNamespace|topology.Operate), nowMillis)
 	if err != nil {
 		return nil, err
 	}
 	cmd := command(s.Topology, subjectAccess, u.Name, u.What)
 	cmd.Access = u.Change
 	return cmd, nil
+}
+
+// addApp lets the command that forms the ring also add the application of the bootstrap settings.
+func addApp(forming *topologyv1.Command, s *clusterstate.State, b *Bootstrap, nowMillis int64) error {
+	hash, _ := hex.DecodeString(b.AppTokenSHA256) // it was checked
+	if len(hash) == 0 || s.Topology.Access.User(firstApp) != nil {
+		return nil
+	}
+	formed, _, err := s.Apply(forming)
+	if err != nil {
+		return err
+	}
+	r := newUser(firstApp, topology.DefaultNamespace, topology.Read|topology.Write)
+	r.Edits = append(r.Edits, &adminv1.AccessEdit{Of: r.Edits[0].Of, Edit: &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "first", Hash: hash}}})
+	u, err := formed.UpdateAccess(r, nowMillis)
+	forming.Access = u.Change
+	return err
+}
+
+func newUser(name, namespace string, rights topology.Rights) *adminv1.ChangeAccessRequest {
+	of, grant := &adminv1.AccessEdit_User{User: name}, &adminv1.NamedGrant{Namespace: namespace, Rights: rights.Proto()}
+	return &adminv1.ChangeAccessRequest{Edits: []*adminv1.AccessEdit{
+		{Of: of, Edit: &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}}, {Of: of, Edit: &adminv1.AccessEdit_Grant{Grant: grant}},
+	}}
 }
