@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
 // call is a command that is being served. The calls of a batch read their connection, and change only themselves, unless they
@@ -94,9 +95,13 @@ func (c *call) run() {
 
 // check returns why the command cannot run on this connection now, or "".
 func (c *call) check() engine.Error {
+	if c.caller == nil && (c.def == nil || !c.def.Has(engine.NoAuth)) {
+		if err := c.logIn(secure.Login{}); err != nil {
+			return errorReply(err)
+		}
+		c.locate()
+	}
 	switch def := c.def; {
-	case c.caller == nil && (def == nil || !def.Has(engine.NoAuth)):
-		return errorReply(c.unauthenticated)
 	case def == nil:
 		return unknownCommand(c.args)
 	case def.LacksSubcommand(c.args):

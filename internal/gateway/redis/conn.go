@@ -36,9 +36,8 @@ type conn struct {
 	resp3   bool
 	name    string
 	library string
-	// caller is nil, and unauthenticated says why, until the client has logged in.
-	caller          *access.Caller
-	unauthenticated error
+	// caller is nil until the client has logged in.
+	caller *access.Caller
 	// chosen is the namespace of SELECT, or "" for the caller's home. namespace is the one in use by the topology located.
 	chosen, namespace string
 	// database is that within the home.
@@ -130,15 +129,14 @@ func (c *conn) flush() error {
 
 // forget makes the client who it is without a login: the user of its certificate, if it has one.
 func (c *conn) forget() {
-	c.caller, c.unauthenticated = c.cfg.Guard.Enter(c.ctx, secure.Login{})
-	c.located = nil
+	c.caller, c.located = c.cfg.Guard.Greet(c.ctx), nil
 }
 
 // logIn finds out who the client is. After a failure it is who it was, since its subscriptions continue.
 func (c *conn) logIn(login secure.Login) error {
 	caller, err := c.cfg.Guard.Enter(c.ctx, login)
 	if err == nil {
-		c.caller, c.unauthenticated, c.located = caller, nil, nil
+		c.caller, c.located = caller, nil
 	}
 	return err
 }

@@ -22,6 +22,16 @@ func (g *Guard) Enter(ctx context.Context, login secure.Login) (*Caller, error) 
 	return c, nil
 }
 
+// Greet is Enter for a client that has shown nothing yet, and returns nil if that is not enough. It counts no refusal: a login may follow.
+func (g *Guard) Greet(ctx context.Context) *Caller {
+	t := g.cfg.Topology()
+	if c := g.identify(ctx, func() secure.Peer { return rpc.PeerOf(ctx) }, secure.Login{}); c.enforced(t) && c.allowed(t, need{callers: knownUsers}, "") != nil {
+		return nil
+	}
+	c, _ := g.Enter(ctx, secure.Login{}) // the next one has the error
+	return c
+}
+
 // cacheCaller remembers the caller of a connection until that ends, or until the client shows something else.
 func (g *Guard) cacheCaller(ctx context.Context, c *Caller) {
 	g.mu.Lock()
