@@ -7,7 +7,7 @@ export KVASIR_BIN="$BIN"
 
 list() {
 	cat <<'END'
-make bench NAME=...   measures, and writes the tables to docs/reference/measured/. DIR=on-a-disk is for the first twelve.
+make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first twelve.
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
@@ -32,6 +32,7 @@ make bench NAME=...   measures, and writes the tables to docs/reference/measured
                JOBS=10000 BACKLOG=100000 (0 leaves either out) SYSTEMS=kvasir,redis
   feed         what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back
                PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h
+  follow       a follower of Redis: its copy, its lag under writes, its end and its memory; KEYS=1000000 RATE=10000 DURATION=60
   console      what the console costs idle processes, while nobody looks and with all pages open; DURATION=30s
   floors       what operations are made of, alone, and how far above that Kvasir is; DURATION=2s
   redis        the port for clients of Redis with redis-benchmark, beside a Redis with two replicas; DURATION=3s
@@ -89,6 +90,7 @@ queues)
 	result="$result-${BACKLOG:-100000}"
 	[ "$BACKLOG" = 0 ] || peers BACKLOG queues -jobs 0 ;;
 feed) peers "PARTS DURATION ROUNDS WATCHES CHANGES AWAY" feed ;;
+follow) internal/test/install.sh redis-server redis-tools && sh $bench/measured.sh "$result" $bench/follow.sh ;;
 console) KVASIR_CONSOLE_COST=${DURATION:-30s} tests TestCost internal/console ;;
 floors)
 	KVASIR_FLOORS=${DURATION:-2s} tests TestFloors
