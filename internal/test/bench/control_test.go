@@ -28,7 +28,7 @@ import (
 )
 
 // TestControlPlane measures what hundreds of nodes cost three orchestrators, for
-// docs/reference/scale.md. The orchestrators are processes; the nodes are simulated in this one: they
+// docs/internals/scale.md. The orchestrators are processes; the nodes are simulated in this one: they
 // register, gossip, follow the topology and answer probes, and have no data.
 func TestControlPlane(t *testing.T) {
 	if os.Getenv("KVASIR_SCALE") == "" {

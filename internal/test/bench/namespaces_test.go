@@ -25,7 +25,7 @@ const (
 )
 
 // TestNamespaces measures what so many empty namespaces cost three nodes and an orchestrator, for
-// docs/reference/scale.md. KVASIR_NAMESPACES says how many; KVASIR_BIN is where the executables are.
+// docs/internals/scale.md. KVASIR_NAMESPACES says how many; KVASIR_BIN is where the executables are.
 func TestNamespaces(t *testing.T) {
 	count, err := strconv.Atoi(os.Getenv("KVASIR_NAMESPACES"))
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// TestScale measures what grows with nodes, for docs/reference/scale.md.
+// TestScale measures what grows with nodes, for docs/internals/scale.md.
 func TestScale(t *testing.T) {
 	if os.Getenv("KVASIR_SCALE") == "" {
 		t.Skip("KVASIR_SCALE=1 measures what grows with nodes; it asserts nothing")

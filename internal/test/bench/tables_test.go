@@ -34,7 +34,7 @@ func TestMeasuredPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	if err := os.MkdirAll(filepath.Join(dir, "docs/reference/measured"), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(dir, "docs/internals/measured"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	measure := func(output string) error {
@@ -50,7 +50,7 @@ func TestMeasuredPage(t *testing.T) {
 	if measure("no figures\n") == nil {
 		t.Error("a measurement without a table succeeds")
 	}
-	page, err := os.ReadFile(filepath.Join(dir, "docs/reference/measured/bench-x.md"))
+	page, err := os.ReadFile(filepath.Join(dir, "docs/internals/measured/bench-x.md"))
 	if want := ".\n\n| what | µs |\n| --- | --- |\n| put | 7 |\n\n| ratio |\n| --- |\n| 1.5 |\n"; err != nil || !strings.HasSuffix(string(page), want) {
 		t.Errorf("the page is %q, %v; want it to end with %q", page, err, want)
 	}

@@ -62,7 +62,7 @@ func (s *timed) p99(from, to time.Duration) (out []time.Duration) {
 }
 
 // With one of three nodes killed under load nothing fails, and latencies are disturbed for
-// a moment only: a line for docs/reference/performance.md.
+// a moment only: a line for docs/internals/measurements.md.
 func TestE2EKilledUnderLoad(t *testing.T) {
 	if !full {
 		t.Skip("measures; in make e2e")

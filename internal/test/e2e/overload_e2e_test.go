@@ -66,7 +66,7 @@ func reason(err error) string {
 }
 
 // What becomes of a cluster of which four times as much is asked as it can do: a table for
-// docs/reference/performance.md. The nodes have a quarter of a core together, so that the load, which has
+// docs/internals/measurements.md. The nodes have a quarter of a core together, so that the load, which has
 // the last one, reaches that.
 func TestE2EOverload(t *testing.T) {
 	if !full {

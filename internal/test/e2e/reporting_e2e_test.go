@@ -409,7 +409,7 @@ func TestE2EParquetEqualsImport(t *testing.T) {
 
 // What reports cost those who use the cluster meanwhile, read on a reporting node, and as
 // scans on the nodes that serve; and what it costs writes that a copy has to have them: a
-// table for docs/reference/performance.md. The reporting node has a core of its own, all else the others.
+// table for docs/internals/measurements.md. The reporting node has a core of its own, all else the others.
 func TestE2EWhatReportsCost(t *testing.T) {
 	if !full {
 		t.Skip("measures; in make e2e")

@@ -9,7 +9,7 @@ import (
 )
 
 // What a move costs those who use the cluster meanwhile, when it gives way to commits,
-// when it may take little bandwidth, and when neither: a table for docs/reference/performance.md.
+// when it may take little bandwidth, and when neither: a table for docs/internals/measurements.md.
 func TestE2EWhatAMoveCosts(t *testing.T) {
 	if !full {
 		t.Skip("measures; in make e2e")
