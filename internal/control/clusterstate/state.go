@@ -404,3 +404,6 @@ func (d *draft) setOrchestrators(s *topologyv1.SetOrchestrators) {
 		d.changed = true
 	}
 }
+
+// Starts returns how often a node had started when it last registered.
+func (s *State) Starts(incarnation uint64) uint64 { return s.boots[incarnation].count }

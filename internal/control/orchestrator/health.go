@@ -62,7 +62,7 @@ func newProbes(o *Orchestrator) *probes {
 func (h *probes) run(ctx context.Context) {
 	var probers sync.WaitGroup
 	defer probers.Wait()
-	stops := map[uint64]context.CancelFunc{}
+	stops, starts := map[uint64]context.CancelFunc{}, map[uint64]uint64{}
 	var members <-chan struct{}
 	if h.o.gossip != nil {
 		members = h.o.gossip.Changed()
@@ -82,12 +82,18 @@ func (h *probes) run(ctx context.Context) {
 				if stops[n.Incarnation] == nil {
 					stops[n.Incarnation] = h.start(ctx, &probers, n.Incarnation)
 				}
+				if count := h.o.machine.state.Load().Starts(n.Incarnation); count != starts[n.Incarnation] {
+					if starts[n.Incarnation] = count; h.state(n.Incarnation) == topologyv1.NodeHealth_STATE_UNHEALTHY {
+						h.probeOneNow(n.Incarnation)
+					}
+				}
 			}
 		}
 		for inc, stop := range stops {
 			if !known[inc] {
 				stop()
 				delete(stops, inc)
+				delete(starts, inc)
 			}
 		}
 		select {

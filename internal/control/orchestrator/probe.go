@@ -29,22 +29,33 @@ const (
 	// asked.
 	witnessTimeout = time.Second
 	maxWitnesses   = 16
+	// firstPause follows the first check of a node that has started again. It doubles while the node is unhealthy.
+	firstPause = time.Second
 )
 
 // watch checks a node in intervals until ctx ends.
 func (h *probes) watch(ctx context.Context, incarnation uint64, trigger <-chan struct{}) {
 	var l probeConn
 	defer func() { l.close() }()
+	starts, pause := h.o.machine.state.Load().Starts(incarnation), h.o.machine.topology().Settings.HealthChecks.Interval
 	for {
-		t := h.o.machine.topology()
-		if n := t.Node(incarnation); n != nil {
-			h.check(ctx, t, n, &l)
+		s := h.o.machine.state.Load()
+		if n := s.Topology.Node(incarnation); n != nil {
+			h.check(ctx, s.Topology, n, &l)
 		}
+		// A new process does not wait for whole intervals to be rid of its predecessor's verdict, unless that happens again and again.
+		interval := s.Topology.Settings.HealthChecks.Interval
+		if v := h.of(incarnation).verdict; v.state != topologyv1.NodeHealth_STATE_UNHEALTHY || v.flapping > 0 {
+			pause = interval
+		} else if pause = min(2*pause, interval); s.Starts(incarnation) != starts {
+			pause = min(firstPause, interval)
+		}
+		starts = s.Starts(incarnation)
 		select {
 		case <-ctx.Done():
 			return
 		case <-trigger:
-		case <-time.After(t.Settings.HealthChecks.Interval):
+		case <-time.After(pause):
 		}
 	}
 }

@@ -95,6 +95,20 @@ func TestKilledProcessIsUnhealthy(t *testing.T) {
 	})
 }
 
+func TestRestartedNodeWaitsForNoInterval(t *testing.T) {
+	world(t, sim.Config{Seed: 52, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		if _, err := w.Control("node1").UpdateSettings(t.Context(), &adminv1.UpdateSettingsRequest{Values: map[string]string{"health_checks.interval": "10m"}}); err != nil {
+			t.Fatal(err)
+		}
+		w.Crash("node3", sim.Kill)
+		time.Sleep(15 * time.Second)
+		wantHealth(t, w, "node3", wantUnhealthy, "no process listens at its address")
+		w.Start("node3")
+		time.Sleep(10 * time.Second)
+		wantHealth(t, w, "node3", wantHealthy)
+	})
+}
+
 // If an orchestrator does not hear a node, it believes the other nodes.
 func TestOneWayCutFromTheOrchestrator(t *testing.T) {
 	world(t, sim.Config{Seed: 53, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
