@@ -169,7 +169,20 @@ func (r *Record) takeMembers(fields map[string]json.RawMessage) error {
 	}
 	r.Continued, fields["value"] = r.Continued || r.Offset > 0, fields["members"]
 	delete(fields, "members")
+	if fields["value"][0] == '{' && (r.Type == "hash" || r.Type == "zset") {
+		fields["value"] = pairsOf(fields["value"])
+	}
 	return nil
+}
+
+// pairsOf turns an object into an array of names and values.
+func pairsOf(object json.RawMessage) json.RawMessage {
+	var pairs []string
+	gjson.ParseBytes(object).ForEach(func(name, value gjson.Result) bool {
+		pairs = append(pairs, "["+name.Raw+","+value.Raw+"]")
+		return true
+	})
+	return json.RawMessage("[" + strings.Join(pairs, ",") + "]")
 }
 
 // readObject reads an object with nothing after it.

@@ -10,6 +10,7 @@ package rows
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -88,7 +89,13 @@ func (r *Record) setExpiry(text string) (err error) {
 }
 
 func parseTime(text string) (time.Time, error) {
-	at, err := time.Parse(time.RFC3339Nano, text)
+	iso := strings.Replace(text, " ", "T", 1) // as Python and databases write it
+	at, err := time.Parse(time.RFC3339Nano, iso)
+	for _, zone := range []string{"Z0700", "Z07"} {
+		if err != nil {
+			at, err = time.Parse("2006-01-02T15:04:05"+zone, iso)
+		}
+	}
 	if at = at.UTC(); err != nil || at.Year() < 1970 || at.Year() > 9999 {
 		return time.Time{}, fmt.Errorf("%s %q: want a time such as 2026-12-31T23:59:59Z", expiresAt, text)
 	}

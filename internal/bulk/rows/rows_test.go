@@ -385,6 +385,15 @@ func TestObjectsFail(t *testing.T) {
 	}
 }
 
+func TestRowsAsPeopleWriteThem(t *testing.T) {
+	for _, at := range []string{"2030-01-02 03:04:05Z", "2030-01-02T03:04:05+0000", "2030-01-02 04:04:05.000+01", "2030-01-02 03:04:05+00:00"} {
+		got, err := objects(strings.NewReader(`{"key":"k","type":"hash","members": {"a": "b", "\"n": 1},"expires_at":"`+at+`"}`), rows.Fields{})
+		if err != nil || string(got[0].Value) != `[["a","b"],["\"n",1]]` || !got[0].ExpiresAt.Equal(time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)) {
+			t.Errorf("%s: got %+v, %v", at, got, err)
+		}
+	}
+}
+
 // When a record expires is kept to the millisecond, which is all that a record has.
 func TestExpiry(t *testing.T) {
 	at := time.Date(2100, 1, 2, 3, 4, 5, 678e6, time.UTC)
