@@ -140,7 +140,7 @@ func TestConditionsNeedAConditionalNamespace(t *testing.T) {
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		_, err := c.nodes[0].putIf("k", "one", ifAbsent)
 		e := wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
-		if !strings.Contains(e.Message, "kvctl namespace create NAME --conditional") {
+		if !strings.Contains(e.Message, "kvctl namespace set default --redis") {
 			t.Errorf("%q does not name the command", e.Message)
 		}
 		_, err = c.nodes[0].coord.Increment(context.Background(), &kvv1.IncrementRequest{Key: []byte("k"), By: 1})

@@ -32,7 +32,7 @@ want=$(content -h $host -p $port)
 kvctl dev --nodes 1 --detach
 kvctl namespace create 1 --redis
 kvctl namespace create 2 --redis --partition tag --feed off
-says 'create NAME --redis' kvctl import redis://$host:$port
+says 'set default --redis' kvctl import redis://$host:$port
 kvctl import redis://$host:$port -n 1
 [ "$(content -p 7404 -n 1)" = "$want" ]
 [ "$(kvctl get -n 1 list)" = "$(seq 10050)" ]
