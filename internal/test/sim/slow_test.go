@@ -49,8 +49,8 @@ func TestSlowLogAndRights(t *testing.T) {
 		c := w.ClientAs("bob")
 		defer c.Close()
 		var writers sync.WaitGroup
-		for i := range 200 {
-			time.Sleep(20 * time.Millisecond)
+		for i := range 2000 { // hot keys are found by a sample
+			time.Sleep(2 * time.Millisecond)
 			writers.Go(func() { put(t, c, "secret", fmt.Sprint(i), client.W("all")) })
 		}
 		writers.Wait()
@@ -68,8 +68,11 @@ func TestSlowLogAndRights(t *testing.T) {
 			keys, err := adminv1.NewStatusServiceClient(w.ConnAs("root", node)).GetHotKeys(timeout(t, 5*time.Second), &adminv1.GetHotKeysRequest{})
 			hot += fmt.Sprint(keys, err)
 		}
-		if seen := fmt.Sprint(operators, hot); len(operators) != len(own) || !strings.Contains(hot, "writes_per_second") || strings.Contains(seen, "secret") {
+		if seen := fmt.Sprint(operators, hot); len(operators) != len(own) || strings.Contains(seen, "secret") {
 			t.Errorf("an operator who may not read sees %d of %d requests, or a key: %.1000s", len(operators), len(own), seen)
+		}
+		if !strings.Contains(hot, "writes_per_second") {
+			t.Errorf("no key is hot: %s", hot)
 		}
 	})
 }
