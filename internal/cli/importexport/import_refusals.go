@@ -78,7 +78,11 @@ func (r *refusals) end(p *terminal.Progress) {
 	}
 	for _, c := range slices.SortedFunc(maps.Values(r.mu.causes), func(a, b *refusalCause) int { return a.seq - b.seq }) {
 		if more := c.rows - shownRefusals; more > 0 {
-			p.Say(fmt.Sprintf("%s up to line %d were refused for the same reason: %s", display.Plural(more, "more row"), c.last, c.first))
+			verb := "were"
+			if more == 1 {
+				verb = "was"
+			}
+			p.Say(fmt.Sprintf("%s up to line %d %s refused for the same reason: %s", display.Plural(more, "more row"), c.last, verb, c.first))
 		}
 	}
 }
