@@ -184,7 +184,8 @@ func (e *entry) pieces(ctx context.Context) iter.Seq2[[]dump.Member, error] {
 }
 
 // digest returns what is equal for equal contents. It leaves out what the stores keep in different ways: the order of unordered members, the
-// encoding of a HyperLogLog, and a stream's times and counts of the past.
+// encoding of a HyperLogLog, and a stream's idle consumers, times and counts. Redis does not tell even its own replicas how a read of
+// pending entries changes these.
 // REQUIRES: it was filled.
 func (e *entry) digest(ctx context.Context) (string, error) {
 	if e.kind == "string" || e.kind == absent {
@@ -201,6 +202,9 @@ func (e *entry) digest(ctx context.Context) (string, error) {
 			return "", err
 		}
 		for _, m := range members {
+			if e.kind == "stream" && m[0] == "consumer" { // pending entries name theirs
+				continue
+			}
 			carry := 0
 			for i, b := range sha256.Sum256(fmt.Appendf(nil, "%d %q", rank, essence(e.kind, m))) {
 				carry += int(sum[i]) + int(b)
@@ -225,7 +229,7 @@ func essence(kind string, m dump.Member) []string {
 	case m[0] == "group":
 		return m[:3]
 	case m[0] == "pending":
-		return slices.Delete(slices.Clone(m), 4, 5)
+		return m[:4]
 	}
 	return m
 }

@@ -121,7 +121,12 @@ func TestFollowingBesideRedis(t *testing.T) {
 		if err := <-ended; err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
-		if compared, err := migration.Compare(t.Context(), from, to, func(migration.Comparison) {}, func(d migration.Difference) { t.Errorf("seed %d: %+v", seed, d) }); err != nil || compared.Keys < 50 {
+		if compared, err := migration.Compare(t.Context(), from, to, func(migration.Comparison) {}, func(d migration.Difference) {
+			ours := dial(t, c.gateways[0])
+			theirs.do("select", fmt.Sprint(d.Database))
+			ours.do("select", fmt.Sprint(d.Database))
+			t.Errorf("seed %d: %+v: got\n%.2000q, want\n%.2000q", seed, d, ours.contents(d.Key), theirs.contents(d.Key))
+		}); err != nil || compared.Keys < 50 {
 			t.Fatalf("%+v: %v", compared, err)
 		}
 		if left, _ := dump.Parse([]byte(dial(t, c.gateways[0]).do("ttl", ""))).(int64); left > 30 || left == -1 {
