@@ -98,6 +98,7 @@ func testMissingNamespace(t *testing.T, f *clitest.Cluster) {
 		"kvctl ring describe": "k", "kvctl gc explain": "k", "kvctl bench": "--duration 10ms --records 2", "kvctl report aggregate": "--measure count", "kvctl ttl": "k", "kvctl incr": "k", "kvctl append": "k v", "kvctl lock": "k true",
 		"kvctl transaction": clitest.File(t, "put k v"), "kvctl link pause": "us", "kvctl link resume": "us", "kvctl link rm": "us", "kvctl link reset": "us --keep both",
 		"kvctl user grant": "alice read", "kvctl user revoke": "alice read", "kvctl role grant": "readers read", "kvctl role revoke": "readers read", "kvctl backup create": t.TempDir(),
+		"kvctl compare": "redis://127.0.0.1:1",
 	}
 	f.Run("user", "add", "alice").Want(t, 0)
 	f.Run("role", "add", "readers").Want(t, 0)
@@ -106,7 +107,7 @@ func testMissingNamespace(t *testing.T, f *clitest.Cluster) {
 		for _, sub := range cmd.Commands() {
 			visit(sub)
 		}
-		if cmd.Flags().Lookup("namespace") == nil || cmd.Name() == "restore" || cmd.CommandPath() == "kvctl link add" { // these look elsewhere for it
+		if cmd.Flags().Lookup("namespace") == nil || cmd.Name() == "restore" || cmd.Name() == "add" && (cmd.Parent().Name() == "link" || cmd.Parent().Name() == "standby") { // these look elsewhere for it
 			return
 		}
 		line := strings.Fields(strings.TrimPrefix(cmd.CommandPath(), "kvctl ") + " " + args[cmd.CommandPath()] + " -n")

@@ -27,15 +27,15 @@ Redis has changed it meanwhile, it is named as busy: the follower may just be be
 		Example: "  kvctl compare redis://localhost:6379 -n redis\n  kvctl compare redis://localhost:6379 -n redis --partial -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, timeout := cmd.Context(), connect.BulkTimeoutOf(cluster, cmd)
-			r, err := redis.open(ctx, cluster, args[0], timeout)
-			if err != nil {
-				return err
-			}
 			n, err := openNamespace(ctx, cluster, f.Namespace, timeout)
 			if err != nil {
 				return err
 			}
 			defer n.Client.Close()
+			r, err := redis.open(ctx, cluster, args[0], timeout)
+			if err != nil {
+				return err
+			}
 			var found []migration.Difference
 			c, err := migration.Compare(ctx, r, n, func(c migration.Comparison) { term.ShowProgress("comparing: " + display.Plural(c.Keys, "key")) },
 				func(d migration.Difference) { found = keep(found, d, limit) })
