@@ -425,7 +425,7 @@ func TestNamespaces(t *testing.T) {
 		}
 		text := textOf(s.get("namespaces"))
 		for _, want := range []string{
-			`cache 0 0 B 2 writes wait for 1 replica, reads ask 1 replica, a read may miss recent writes left out\n`, `default 3 \d+ B 3 the defaults \d m( \d+ s)? ago\n`,
+			`cache 0 0 B 2 writes wait for 1 replica, reads ask 1 replica, a read may miss recent writes left out\n`, `default 3 \d+ B 3 database 0 \d m( \d+ s)? ago\n`,
 			`orders 0 0 B 3 conditional, a feed of 1h \d m( \d+ s)? ago 1\n`, `young .* ago, if it existed then`, `\na default \d`,
 		} {
 			if !regexp.MustCompile(want).MatchString(text) {

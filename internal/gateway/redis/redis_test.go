@@ -396,7 +396,9 @@ func TestCountersAndLocks(t *testing.T) {
 					t.Error("two workers hold the lock")
 					return
 				}
-				r.do("incr", "count")
+				if reply := r.do("incr", "count"); reply[0] != ':' {
+					t.Errorf("INCR is answered with %q", reply)
+				}
 				holder.Unlock()
 				r.want(":1\r\n", "delifeq", "lock", me)
 			}
