@@ -131,6 +131,9 @@ func (a *attempt) announce(ctx context.Context) error {
 	if _, err := a.enter(ctx, topology.Announced); err != nil || ns.Conditional || a.settled || mutant.On("cutover-unsettled") {
 		return err
 	}
+	if mutant.On("hold-without-all-nodes") && len(nodes) > 0 {
+		return nil
+	}
 	a.waitFor("the replicas are being compared")
 	node, request := a.cfg.State().Topology.Members()[0], &adminv1.SettleNamespaceRequest{Namespace: a.name, Epoch: a.epoch, ResumeToken: a.settleToken}
 	for conn := a.conns[node.Address]; conn != nil && !a.settled; request.ResumeToken = a.settleToken {

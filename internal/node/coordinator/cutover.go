@@ -120,7 +120,7 @@ func (a *admission) passFloor(ns *topology.Namespace) error {
 
 // Quiet reports whether the node serves no request that may be for the namespace of a name.
 func (c *Coordinator) Quiet(name string) bool {
-	return c.gate.counterOf(name).Load() == 0 && c.gate.unknown.Load() == 0
+	return c.gate.counterOf(name).Load() == 0 && c.gate.unknown.Load() == 0 || mutant.On("hold-without-quiet")
 }
 
 // errConverted ends a plain write that has found its namespace conditional. It then begins again as a conditional one.

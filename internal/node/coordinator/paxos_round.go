@@ -102,7 +102,7 @@ func (o *paxosRound) decide(own registerRound, chained bool) error {
 		return err
 	}
 	o.found.Logged = o.prepare.namespace.Feed.On()
-	if ns := o.prepare.namespace; !ns.Writable() {
+	if ns := o.prepare.namespace; !ns.Writable() && !mutant.On("copy-swept") {
 		o.found.NoRoom = caspaxos.NotWritable
 	} else if o.c.isFull(ns) {
 		o.found.NoRoom = caspaxos.NamespaceFull

@@ -77,3 +77,21 @@ func TestOnlyTheCopierOfTheTermWrites(t *testing.T) {
 		c.nodes[1].wantValue("k", "new")
 	})
 }
+
+func TestANodeIsNotQuietDuringAWrite(t *testing.T) {
+	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		n, ended := c.nodes[0], make(chan error)
+		c.set(stalled, 2, 3)
+		go func() {
+			_, err := n.put("k", "v", "")
+			ended <- err
+		}()
+		time.Sleep(100 * time.Millisecond)
+		if n.coord.Quiet("default") || !n.coord.Quiet("other") {
+			t.Error("during a write, only the other namespaces should be quiet")
+		}
+		if err := <-ended; err != nil || !n.coord.Quiet("default") {
+			t.Errorf("after the write: %v", err)
+		}
+	})
+}

@@ -64,7 +64,7 @@ func (s *Service) Quiesce(ctx context.Context, r *adminv1.QuiesceRequest) (*admi
 		return nil, err
 	}
 	ns := s.Topology().Namespace(r.GetNamespace())
-	held := ns != nil && ns.Cutover == topology.Held && !mutant.On("hold-without-quiet")
+	held := ns != nil && ns.Cutover == topology.Held
 	for s.Applied() < r.GetEpoch() || held && !s.Coordinator.Quiet(ns.Name) {
 		if !sleep(ctx, quietPoll) {
 			return nil, ctx.Err()

@@ -104,16 +104,20 @@ func TestChangesAfterTheScan(t *testing.T) {
 	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
 		c.do("namespace set default --redis")
 		elements := strings.Repeat(" "+strings.Repeat("x", 200), 200)
-		for _, key := range []string{"{a}moved", "{a}grown", "{a}gone"} {
+		for _, key := range []string{"{a}moved", "{a}grown", "{a}gone", "{a}renewed"} {
 			c.redis("RPUSH "+key+elements, ":200")
 		}
-		c.do("put lease 1 --ttl 5m")
+		c.do("put lease 1 --ttl 30m")
+		c.redis("EXPIRE {a}renewed 120", ":1")
 		c.Crash("node3", sim.Kill)
 		time.Sleep(15 * time.Second)
 		c.do("namespace set default --partition tag --wait=false")
 		c.eventually("operation show "+c.lastOperation(), "waits for node3")
 		time.Sleep(20 * time.Second)
 		c.Crash("orch1", sim.Kill) // the next copier knows nothing by heart
+		time.Sleep(20 * time.Second)
+		c.redis("PERSIST {a}renewed", ":1") // it expires in the copy meanwhile
+		time.Sleep(4 * time.Minute)
 		c.Start("orch1")
 		time.Sleep(10 * time.Second)
 		c.redis("RENAME {a}moved {b}moved", "+OK")
@@ -126,6 +130,7 @@ func TestChangesAfterTheScan(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.redis("LRANGE {b}moved 0 -1", "*200\r\n")
 		c.redis("LRANGE {a}grown 0 -1", "*201\r\n")
+		c.redis("LRANGE {a}renewed 0 -1", "*200\r\n")
 		if after := c.records(); !reflect.DeepEqual(after, before) {
 			t.Errorf("%+v has become %+v", before, after)
 		}

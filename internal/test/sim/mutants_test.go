@@ -229,7 +229,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"cutover-unsettled", "the replicas of a plain source are not compared", "regions", "TestAWriteOnOneReplicaIsConverted"},
 	{"cutover-with-weak-writes", "one replica acknowledges a write just before a switch", "regions", "TestAWeakWriteBeforeTheSwitch"},
 	{"hold-without-all-nodes", "a switch does without the nodes that are cut off", "regions", "TestAWriteOnOneReplicaIsConverted"},
-	{"hold-without-quiet", "a switch does not wait for the requests that have begun", "regions", "TestSlowWritesEndBeforeTheSwitch"},
+	{"hold-without-quiet", "a switch does not wait for the requests that have begun", "coordinator", "TestANodeIsNotQuietDuringAWrite"},
 	{"copier-stops-early", "the copier stops before it has the last writes", "regions", "TestConversionsKeepServing"},
 	{"switch-after-its-hold", "a switch is made although its hold was lifted", "cutover", "TestASwitchNamesItsHold"},
 	{"floor-ignored", "a request from before a conversion counts again", "regions", "TestARepeatedRequestDoesNotCountAgain"},
