@@ -86,6 +86,7 @@ func link(t *testing.T, near, far *devcluster.Cluster) {
 		clitest.SaveContext(t, config, name, connect.Context{Endpoints: []string{addresses(t, c, "data")[0].ClientAddr}})
 	}
 	clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields("--context near link add far -n default --prefix shared/")...).Want(t, 0)
+	clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields("--context near namespace create limited --max-bytes 1GiB")...).Want(t, 0) // for the metrics of limits
 }
 
 // up starts processes that do not run, all by default, and waits until they serve.
