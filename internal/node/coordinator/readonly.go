@@ -48,13 +48,15 @@ func (c *Coordinator) checkNothingNew(r *run, ns *topology.Namespace, entries []
 // SettleNamespace compares a page of keys on all replicas, and settles those that differ. It returns the resume token of the next page, or
 // nil. See DESIGN.md, "A read-only namespace".
 func (c *Coordinator) SettleNamespace(ctx context.Context, ns *topology.Namespace, resumeToken []byte) ([]byte, error) {
-	s, err := c.newScan(c.ownGoroutine(ctx), &kvv1.ScanRequest{KeysOnly: true, ResumeToken: resumeToken}, ns, quorum.All)
+	token, marked := bytes.CutPrefix(resumeToken, []byte{byVnodesFormat})
+	group, r := splitGroup(&kvv1.ScanRequest{KeysOnly: true, ResumeToken: token, ByVnodes: marked || len(token) == 0 && ns.Cutover != topology.NoCutover})
+	s, err := c.newScan(c.ownGoroutine(ctx), r, ns, quorum.All)
 	if err != nil {
 		return nil, err
 	}
 	if ns.HasHeads() { // stored rows are decided, so only heads matter
 		var first []byte
-		if first, s.end = ns.Partition.HeadRange(nil, nil); len(resumeToken) == 0 {
+		if first, s.end = ns.Partition.HeadRange(nil, nil); len(r.GetResumeToken()) == 0 {
 			s.start = first
 		}
 	}
@@ -63,9 +65,21 @@ func (c *Coordinator) SettleNamespace(ctx context.Context, ns *topology.Namespac
 		return nil, err
 	}
 	defer c.scans.Release(1)
-	err = s.readPage()
-	return s.page.GetResumeToken(), err
+	if !r.GetByVnodes() {
+		err = s.readPage()
+		return s.page.GetResumeToken(), err
+	}
+	complete := s.keepToGroup(group)
+	if err := s.readPage(); err != nil {
+		return nil, err
+	} else if complete(); len(s.page.GetResumeToken()) == 0 {
+		return nil, nil
+	}
+	return append([]byte{byVnodesFormat}, s.page.GetResumeToken()...), nil
 }
+
+// byVnodesFormat begins the token of a comparison by vnodes. That reads much less, but only during a cutover are all nodes known to have it.
+const byVnodesFormat = 2
 
 // settle makes all later reads of a key return the same record.
 func (s *scan) settle(t *topology.Topology, key []byte) error {

@@ -138,7 +138,7 @@ func TestChangesAfterTheScan(t *testing.T) {
 }
 
 func TestAWriteOnOneReplicaIsConverted(t *testing.T) {
-	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+	single(t, sim.Config{Vnodes: 64}, func(t *testing.T, c *cluster) {
 		c.do("namespace set default --hints off")
 		c.do("repair pause")
 		alone := c.ClientOf("node3")
@@ -147,13 +147,18 @@ func TestAWriteOnOneReplicaIsConverted(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		c.do("namespace set default --redis --wait=false")
 		time.Sleep(20 * time.Second)
-		if _, err := alone.Put(t.Context(), []byte("k"), []byte("1"), client.W("one")); err != nil {
-			t.Fatal(err)
+		const keys = 1500 // more than a page in each group of vnodes
+		for i := range keys {
+			if _, err := alone.Put(t.Context(), fmt.Append(nil, i), nil, client.W("one")); err != nil {
+				t.Fatal(err)
+			}
 		}
 		time.Sleep(20 * time.Second)
 		c.Reconnect("node3")
 		c.awaitOperation()
-		has("k=1", c)
+		if got := len(c.records()); got != keys {
+			t.Errorf("%d of %d keys are left", got, keys)
+		}
 	})
 }
 
