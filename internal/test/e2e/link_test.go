@@ -45,6 +45,23 @@ if there user ls | grep link-; then false; fi
 `)
 }
 
+func TestAStandbyWithUsersAndRights(t *testing.T) {
+	t.Parallel()
+	bin, err := programs.Today()
+	if err != nil {
+		t.Fatal(err)
+	}
+	runPage(t, bin, `kvctl dev --link --secure --nodes 1 --detach
+kvctl namespace create orders --redis
+kvctl incr n -n orders
+kvctl standby add dev-linked -n orders
+kvctl incr n -n orders
+kvctl standby switch -n orders
+[ "$(kvctl --context dev-linked incr n -n orders)" = 3 ]
+{ kvctl incr n -n orders 2>&1 || true; } | grep 'read-only standby'
+`)
+}
+
 // linkedWrite is the acknowledged write of a key that has the greatest version.
 type linkedWrite struct {
 	version client.Version
