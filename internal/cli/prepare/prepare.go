@@ -77,7 +77,7 @@ func (d *directory) add(hosts []string, name string) (added []string, _ error) {
 	}
 	switch {
 	case len(d.Hosts) == 0:
-		return nil, terminal.Usagef("%s has no cluster: name its hosts, as in kvctl cluster prepare kv1 kv2 kv3", d.path)
+		return nil, terminal.Usagef("the directory %s has no prepared cluster: name its hosts, as in kvctl cluster prepare kv1 kv2 kv3", d.path)
 	case d.Founders == 0:
 		d.Founders, d.Name = len(d.Hosts), cmp.Or(name, defaultName)
 	case name != "" && name != d.Name && !d.renew:
