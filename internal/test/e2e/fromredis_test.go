@@ -120,7 +120,9 @@ for port in $A $B; do within says $port cluster_state:ok cluster info; done
 fill() { for i in $(seq 100); do echo "rpush {$i}list $1"; echo "incr n$i"; done | redis-cli -c -p $A >/dev/null; }
 fill before; begin import redis://127.0.0.1:$B --follow -n r; in_step; fill during
 redis-cli --cluster reshard 127.0.0.1:$A --cluster-from $(redis-cli -p $A cluster myid) --cluster-to $(redis-cli -p $B cluster myid) --cluster-slots 400 --cluster-yes >/dev/null
-fill after; within kvctl compare redis://127.0.0.1:$A -n r; sleep 2; end
+fill after; within kvctl compare redis://127.0.0.1:$A -n r
+kill -9 $running; wait $running || cat run.log # it may not have seen the last move of a slot yet
+begin import redis://127.0.0.1:$B --follow -n r; in_step; end
 kvctl compare redis://127.0.0.1:$A -n r
 kvctl del n1 -n r; kvctl export redis://127.0.0.1:$A -n r --replace; kvctl compare redis://127.0.0.1:$A -n r`, "copied again", "safe to switch", "equal: 200 keys", "equal: 199 keys")
 }
