@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
@@ -14,7 +13,7 @@ func FuzzDelta(f *testing.F) {
 	f.Add([]byte("aaaaaaaaaaaaaaaaaaaab"), []byte("aaaaaaaaa"))
 	f.Fuzz(func(t *testing.T, a, b []byte) {
 		patch(a, b)
-		n := Note{After: make([]hlc.Timestamp, 2), Writes: []Write{{Value: a}, {Value: b}, {}}, inRecord: true}
+		n := Note{After: make([]Dot, 2), Writes: []Write{{Value: a}, {Value: b}, {}}, inRecord: true}
 		n.Compress(a)
 		writes, _ := (&Row{Record: record.Record{Payload: a}, Note: n.Encode()}).Writes()
 		if !bytes.Equal(writes[0].Value, a) || !bytes.Equal(writes[1].Value, b) {

@@ -119,7 +119,7 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 		if e.Current == nil || !e.Complete || e.waitsFor(NewRow(0, nil, *e.Current, nil).Lock) {
 			return nil, false
 		}
-		known.add(timesOf(*e.Current), proven)
+		known.add(dotsOf(*e.Current), proven)
 		if end = len(e.Rows); e.Current.Kind == 0 {
 			absentAt = hlc.At(e.NowMillis)
 		}
@@ -127,7 +127,7 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 	firstLock := slices.IndexFunc(e.Rows[:end], func(r *Row) bool { return r.Lock != 0 })
 	for i, r := range slices.Backward(e.Rows[:end]) {
 		writes, after := r.Writes()
-		took := known.of(r.Record.Version.Time)
+		took := known.of(dotOf(r.Record.Version))
 		if r.OnMajority() || mutant.On("feed-agree") {
 			took = proven
 		} else if r.collectableAt(absentAt) {
@@ -136,7 +136,7 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 		for _, w := range slices.Backward(writes) {
 			// A write that took effect proves those before it. The time of one that was found proves nothing of its expiry.
 			if !w.Found && r.Note != nil {
-				took = min(took, known.of(w.At))
+				took = min(took, known.of(r.dotOf(w)))
 			}
 			effect := Effect{w, r, firstLock >= 0 && firstLock < i, took}
 			if e.Current != nil && w.ShownBy(*e.Current) {
@@ -147,7 +147,7 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 			}
 		}
 		if took != refuted && r.Note != nil {
-			if absentAt = 0; after[len(after)-2] == 0 && after[len(after)-1] == 0 {
+			if absentAt = 0; after[len(after)-2].Time == 0 && after[len(after)-1].Time == 0 {
 				absentAt = r.Time
 			}
 			known.add(after, took)
@@ -157,19 +157,32 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 	return effects, true
 }
 
-// verdicts has the best verdicts on the ballots and writes of a key, by their times.
-type verdicts map[hlc.Timestamp]verdict
+// dotOf returns the dot of a write that the row's own round has made.
+func (r *Row) dotOf(w Write) Dot {
+	if w.At == w.Version.Time { // perhaps of a transaction, whose version is from another node
+		return dotOf(w.Version)
+	}
+	return Dot{w.At, r.Record.Version.Incarnation}
+}
 
-func (vs verdicts) of(t hlc.Timestamp) verdict {
-	if v, ok := vs[t]; ok {
+// verdicts has the best verdicts on the ballots and writes of a key.
+type verdicts map[Dot]verdict
+
+func (vs verdicts) of(d Dot) verdict { return min(vs.exactly(d), vs.exactly(Dot{Time: d.Time})) }
+
+func (vs verdicts) exactly(d Dot) verdict {
+	if v, ok := vs[d]; ok {
 		return v
 	}
 	return refuted
 }
 
-func (vs verdicts) add(times []hlc.Timestamp, v verdict) {
-	for _, t := range times {
-		vs[t] = min(v, vs.of(t))
+func (vs verdicts) add(dots []Dot, v verdict) {
+	for _, d := range dots {
+		if mutant.On("feed-times-alone") {
+			d.Incarnation = 0
+		}
+		vs[d] = min(v, vs.exactly(d))
 	}
 }
 

@@ -85,6 +85,12 @@ func TestDecidedEdges(t *testing.T) {
 		r.Slots, r.Need = 1<<slots-1, 2
 		return &r
 	}
+	rival := func(rec record.Record) record.Record { // of another node, with the same timestamps
+		rec.Version.Incarnation, rec.Payload = 2, []byte("rival")
+		rec.Ledger = &record.Ledger{Written: rec.Version}
+		return rec
+	}
+	forgetful := with(later, func(r *record.Record) { r.Ledger = &record.Ledger{Written: r.Version, Forgotten: b.Version.Time} })
 	locked, lockedLater := lock(2, record.Value), lock(9, record.Value)
 	for _, test := range []evidenceCase{
 		{"no rows", nil, nil, false, ""},
@@ -96,6 +102,10 @@ func TestDecidedEdges(t *testing.T) {
 		{"a batch", []*Row{batch(2)}, nil, false, "b c"},
 		{"a batch of a minority, present", []*Row{batch(1)}, &c, true, "b c"},
 		{"a batch of a minority, not present", []*Row{batch(1)}, &a, true, ""},
+		{"a rival's round is followed", []*Row{round(1, a, true, b), round(1, a, true, rival(b)), round(2, rival(b), true, later)}, nil, false, "rival"},
+		{"a rival's round is present", []*Row{round(1, a, true, b), round(1, a, true, rival(b))}, new(rival(b)), true, "rival"},
+		{"a rival's round at the time of a write in a batch", []*Row{round(1, a, true, rival(b)), batch(1)}, new(rival(b)), true, "rival"},
+		{"a forgotten request may be a rival's", []*Row{round(1, a, true, b)}, &forgetful, true, ""},
 		{"a majority without a note", []*Row{stored(2, b)}, nil, false, "b"},
 		{"a row without a note proves no earlier one", []*Row{round(1, a, true, b), stored(2, c)}, nil, false, "?"},
 		{"a lock of a condition", []*Row{round(2, a, true, lock(2, 0))}, nil, false, ""},

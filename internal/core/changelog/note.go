@@ -34,11 +34,23 @@ func (w Write) ShownBy(rec record.Record) bool {
 	return w.Version == rec.Written() && w.Kind == rec.Kind && w.ExpiresAt == rec.ExpiresAt
 }
 
+// Dot names a round or a write of a key. Its time alone does not: two nodes may propose at the same one. Incarnation is 0 in the notes of
+// formats 3 and 4, which have only times.
+type Dot struct {
+	Time        hlc.Timestamp
+	Incarnation uint64
+}
+
+func dotOf(v record.Version) Dot { return Dot{v.Time, v.Incarnation} }
+
+// Names reports whether a dot may be that of a version.
+func (d Dot) Names(v record.Version) bool { return d == dotOf(v) || d == Dot{Time: v.Time} }
+
 // Note is what the record of a Paxos round does not show: a round may make several writes, or none.
 type Note struct {
-	// After begins with the ballot of the record that the round has found, and the time of its write. It ends with those of the last
-	// record that was known to be decided. If the round is decided, all times in it have taken effect.
-	After  []hlc.Timestamp
+	// After begins with the ballot of the record that the round has found, and the version of its write. It ends with those of the last
+	// record that was known to be decided. If the round is decided, all in it have taken effect.
+	After  []Dot
 	Writes []Write
 	// inRecord says that the value of the last write is that of the record, and is not repeated.
 	inRecord bool
@@ -48,7 +60,7 @@ type Note struct {
 
 // NoteAfter begins the note of a round that has found a decided record.
 func NoteAfter(found record.Record) Note {
-	return Note{After: []hlc.Timestamp{found.Version.Time, found.Written().Time}}
+	return Note{After: []Dot{dotOf(found.Version), dotOf(found.Written())}}
 }
 
 // Carry begins the note of a round that has found a record which may be undecided. The rows that led to it may all be in logs that a
@@ -65,7 +77,7 @@ func Carry(found record.Record, note []byte) Note {
 	if after == nil || mutant.On("feed-carries-no-proof") {
 		after = NoteAfter(found).After
 	}
-	return Note{After: append(timesOf(found), after[len(after)-2:]...), Writes: writes}
+	return Note{After: append(dotsOf(found), after[len(after)-2:]...), Writes: writes}
 }
 
 // With completes a note by the writes of its round, and the record that the round proposes.
@@ -93,16 +105,15 @@ func (n Note) OverwrittenBytes() (size int) {
 	return size
 }
 
-// timesOf returns the ballot of a record, and the times of the requests that it knows to have led to it.
-func timesOf(rec record.Record) []hlc.Timestamp {
-	times := []hlc.Timestamp{rec.Version.Time, rec.Written().Time}
+// dotsOf returns the ballot of a record, and the versions of its write and of the requests that it knows to have led to it.
+func dotsOf(rec record.Record) []Dot {
+	dots := NoteAfter(rec).After
 	if rec.Ledger != nil {
-		times = append(times, rec.Ledger.Forgotten)
 		for r := range rec.Ledger.Requests.All() {
-			times = append(times, r.Version.Time)
+			dots = append(dots, dotOf(r.Version))
 		}
 	}
-	return times
+	return dots
 }
 
 func (n *Note) hasValues() bool {
@@ -110,7 +121,7 @@ func (n *Note) hasValues() bool {
 }
 
 // Writes returns the writes of a row, in their order, and Note.After.
-func (r *Row) Writes() (writes []Write, after []hlc.Timestamp) {
+func (r *Row) Writes() (writes []Write, after []Dot) {
 	if r.Note == nil {
 		if r.Record.Written().IsZero() {
 			return nil, nil
@@ -130,13 +141,19 @@ func (r *Row) Writes() (writes []Write, after []hlc.Timestamp) {
 // A note is encoded as uvarints, but for its first byte:
 //
 //	flags(1) count after...   then for each write: at time incarnation kind*2+found expiry length value
-const noteInRecord, noteDeltas = 1, 2
+//
+// With noteDots, the first half of after has the times of the dots, and the second their incarnations. Older readers take those
+// for times, too, at which nothing was written.
+const noteInRecord, noteDeltas, noteDots = 1, 2, 4
 
 // Encode returns the encoding of a note.
 func (n Note) Encode() []byte {
-	b := binary.AppendUvarint(append(make([]byte, 0, 64), flag(n.inRecord, noteInRecord)|flag(n.deltas, noteDeltas)), uint64(len(n.After)))
-	for _, t := range n.After {
-		b = binary.AppendUvarint(b, uint64(t))
+	b := binary.AppendUvarint(append(make([]byte, 0, 64), flag(n.inRecord, noteInRecord)|flag(n.deltas, noteDeltas)|noteDots), uint64(2*len(n.After)))
+	for _, d := range n.After {
+		b = binary.AppendUvarint(b, uint64(d.Time))
+	}
+	for _, d := range n.After {
+		b = binary.AppendUvarint(b, d.Incarnation)
 	}
 	for _, w := range n.Writes {
 		for _, v := range [...]uint64{uint64(w.At), uint64(w.Version.Time), w.Version.Incarnation, uint64(w.Kind)<<1 | uint64(flag(w.Found, 1)), uint64(w.ExpiresAt)} {
@@ -154,8 +171,15 @@ func decodeNote(b []byte) (n Note, _ error) {
 		return n, errBadNote
 	}
 	in := varint.Reader{Rest: b[1:]}
-	for left := in.Number(); left > 0 && !in.Bad; left-- {
-		n.After = append(n.After, hlc.Timestamp(in.Number()))
+	count, dots := in.Number(), b[0]&noteDots != 0
+	if dots {
+		count /= 2
+	}
+	for ; count > 0 && !in.Bad; count-- {
+		n.After = append(n.After, Dot{Time: hlc.Timestamp(in.Number())})
+	}
+	for i := 0; dots && i < len(n.After); i++ {
+		n.After[i].Incarnation = in.Number()
 	}
 	for len(in.Rest) > 0 {
 		w := Write{At: hlc.Timestamp(in.Number()), Version: record.Version{Time: hlc.Timestamp(in.Number()), Incarnation: in.Number()}}

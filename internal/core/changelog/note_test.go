@@ -1,10 +1,11 @@
 package changelog
 
 import (
+	"encoding/binary"
 	"reflect"
+	"slices"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
@@ -57,8 +58,8 @@ func TestNewNote(t *testing.T) {
 	again, deleted := written(6, 2, "a"), with(c, func(r *record.Record) { r.Kind, r.Payload = record.Tombstone, nil })
 	brief := with(b, func(r *record.Record) { r.ExpiresAt = 9000 })
 	foundA := with(WriteOf(a), func(w *Write) { w.Found = true })
-	afterA := []hlc.Timestamp{second(3), second(2)}
-	withForgotten := []hlc.Timestamp{second(3), second(2), 0, second(3), second(2)} // the ledger has forgotten no request
+	afterA := []Dot{{second(3), 1}, {second(2), 1}}
+	twice := slices.Concat(afterA, afterA)
 	writes := func(recs ...record.Record) (out []Write) {
 		for _, rec := range recs {
 			out = append(out, WriteOf(rec))
@@ -72,18 +73,18 @@ func TestNewNote(t *testing.T) {
 		writes []Write
 		next   record.Record
 		want   []Write
-		after  []hlc.Timestamp
+		after  []Dot
 	}{
 		{"one write", a, true, writes(b), b, writes(b), afterA},
 		{"several writes", a, true, writes(brief, c), c, writes(brief, c), afterA},
 		{"a put and a delete", a, true, writes(b, deleted), deleted, writes(b, deleted), afterA},
 		{"no write", a, true, nil, again, nil, afterA},
 		{"the record does not show the last write", a, true, writes(b), c, writes(b), afterA},
-		{"the first write of a key", record.Record{}, false, writes(b), b, writes(b), []hlc.Timestamp{0, 0, 0, 0}},
-		{"found on a minority", a, false, writes(b), b, append([]Write{foundA}, writes(b)...), withForgotten},
-		{"found on a minority, and proposed again", a, false, nil, again, []Write{foundA}, withForgotten},
+		{"the first write of a key", record.Record{}, false, writes(b), b, writes(b), make([]Dot, 4)},
+		{"found on a minority", a, false, writes(b), b, append([]Write{foundA}, writes(b)...), twice},
+		{"found on a minority, and proposed again", a, false, nil, again, []Write{foundA}, twice},
 		{"requests found on a majority", remembering, true, nil, again, nil, afterA},
-		{"requests found on a minority", remembering, false, nil, again, []Write{foundA}, []hlc.Timestamp{second(3), second(2), 7, second(1), second(3), second(2)}},
+		{"requests found on a minority", remembering, false, nil, again, []Write{foundA}, slices.Concat(afterA, []Dot{{second(1), 1}}, afterA)},
 	} {
 		row := NewRow(0, nil, test.next, newNote(test.found, test.held, test.writes, test.next).Encode())
 		if got, after := row.Writes(); !reflect.DeepEqual(got, test.want) || !reflect.DeepEqual(after, test.after) {
@@ -100,15 +101,22 @@ func TestNoteEncode(t *testing.T) {
 		note Note
 		want string
 	}{
-		{"no write", Note{After: []hlc.Timestamp{300, 1}}, "\x00\x02\xac\x02\x01"},
-		{"a write", Note{After: []hlc.Timestamp{2, 1}, Writes: []Write{w}}, "\x00\x02\x02\x01\x05\x04\x03\x02\x09\x01v"},
-		{"a found tombstone", Note{After: []hlc.Timestamp{2, 1}, Writes: []Write{{Kind: record.Tombstone, Found: true}}}, "\x00\x02\x02\x01\x00\x00\x00\x05\x00\x00"},
-		{"the record's value is not repeated", newNote(record.Record{}, true, []Write{w}, rec), "\x01\x02\x00\x00\x05\x04\x03\x02\x09\x00"},
+		{"no write", Note{After: []Dot{{300, 7}, {1, 8}}}, "\x04\x04\xac\x02\x01\x07\x08"},
+		{"a write", Note{After: []Dot{{2, 7}, {1, 8}}, Writes: []Write{w}}, "\x04\x04\x02\x01\x07\x08\x05\x04\x03\x02\x09\x01v"},
+		{"a found tombstone", Note{After: []Dot{{2, 7}, {1, 8}}, Writes: []Write{{Kind: record.Tombstone, Found: true}}}, "\x04\x04\x02\x01\x07\x08\x00\x00\x00\x05\x00\x00"},
+		{"the record's value is not repeated", newNote(record.Record{}, true, []Write{w}, rec), "\x05\x04\x00\x00\x00\x00\x05\x04\x03\x02\x09\x00"},
 	} {
 		if got := test.note.Encode(); string(got) != test.want {
 			t.Errorf("%s: %q, want %q", test.name, got, test.want)
 		}
 	}
+}
+
+func TestNoteOfFormat4(t *testing.T) {
+	a, b, d := written(1, 1, "a"), written(2, 2, "b"), written(9, 9, "d")
+	next := round(2, b, true, d)
+	next.Note = binary.AppendUvarint(binary.AppendUvarint([]byte{0, 2}, uint64(second(2))), uint64(second(2)))
+	evidenceCase{"a time names the round of any node", []*Row{round(1, a, true, b), next}, nil, false, "b"}.check(t, (*Evidence).Decided)
 }
 
 func TestWritesWithoutNote(t *testing.T) {

@@ -297,7 +297,7 @@ func (w *modelWatch) Decided(rows []*changelog.Row) (out []changelog.Effect, _ e
 func (w *modelWatch) Undelivered(effects []changelog.Effect) ([]changelog.Effect, error) {
 	return slices.DeleteFunc(effects, func(e changelog.Effect) bool {
 		_, after := e.Row.Writes()
-		return e.Found && slices.ContainsFunc(w.rows, func(r *changelog.Row) bool { return r.Time == after[0] && r.OnMajority() })
+		return e.Found && slices.ContainsFunc(w.rows, func(r *changelog.Row) bool { return after[0].Names(r.Record.Version) && r.OnMajority() })
 	}), nil
 }
 

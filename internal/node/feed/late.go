@@ -100,20 +100,20 @@ func (r *reader) seenByEveryReader(row *changelog.Row) bool {
 // undelivered returns the writes whose rows did not reach enough logs in time. Without this, a replica that gets an hour of hints
 // would cause the whole hour to be emitted again.
 func (r *reader) undelivered(ctx context.Context, late []changelog.Effect) (out []changelog.Effect, _ error) {
-	timeOf := func(e changelog.Effect) hlc.Timestamp {
+	roundOf := func(e changelog.Effect) changelog.Dot {
 		if !e.Found { // most writes; after many failed rounds, each row has a long note
-			return e.Row.Record.Version.Latest()
+			return changelog.Dot{Time: e.Row.Record.Version.Latest()}
 		}
 		_, after := e.Row.Writes()
 		return after[0]
 	}
-	rows, err := r.probe(ctx, late, timeOf)
+	rows, err := r.probe(ctx, late, func(e changelog.Effect) hlc.Timestamp { return roundOf(e).Time })
 	if err != nil {
 		return nil, err
 	}
 	for _, e := range late {
-		if at := timeOf(e); e.Row.Restored || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
-			return row.Time == at && r.seenByEveryReader(row) && (e.Found || row.ID() == e.Row.ID())
+		if round := roundOf(e); e.Row.Restored || !slices.ContainsFunc(rows.byKey[string(e.Row.Key)], func(row *changelog.Row) bool {
+			return row.Time == round.Time && r.seenByEveryReader(row) && (e.Found && round.Names(row.Record.Version) || row.ID() == e.Row.ID())
 		}) {
 			out = append(out, e)
 		}

@@ -201,3 +201,21 @@ func TestNotesStopGrowingWhileRoundsFail(t *testing.T) {
 		}
 	})
 }
+
+// Two nodes propose at the same timestamp. The round of one is decided, and proves nothing of the other's.
+func TestRoundsOfOneTimestamp(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		propose := func(incarnation uint64, text string, replicas ...uint64) {
+			ballot := record.Version{Time: value("", 0).Version.Time, Incarnation: incarnation}
+			put := caspaxos.Change{Verb: caspaxos.Put, Key: []byte("k"), Value: []byte(text), Transaction: record.Transaction{ID: incarnation, Since: hlc.At(c.began.UnixMilli())}}
+			rec, _, note := caspaxos.Found{Decided: true, Logged: true}.Propose([]record.Version{ballot}, []caspaxos.Change{put})
+			for _, id := range replicas {
+				c.must(c.sendRound(id, firstHand, "k", rec, note))
+			}
+		}
+		propose(1, "failed", 3)
+		propose(2, "1", 1, 2)
+		c.putWithout(3, "k", "2")
+		c.watch(c.all()).want(settle, "k=1 k=2")
+	})
+}

@@ -203,6 +203,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"feed-preview", "a consumer gets the watermark of the reachable logs", "feed", "TestPreviewSkipsNothing"},
 	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
 	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
+	{"feed-times-alone", "a decided round proves another one of the same timestamp", "feed", "TestRoundsOfOneTimestamp"},
 	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},
 	{"feed-presumes-alone", "a write counts as collected although another key shows that its round has failed", "partition", "TestFeedModel"},
 	{"rows-before-head", "rows count that were read before the head was found", "coordinator", "TestRowsAreReadAfterTheHead"},
