@@ -25,7 +25,7 @@ var (
 )
 
 // series has the metric of each counter.
-var series = [counters]struct {
+var series = [slowKeys]struct {
 	desc   *prometheus.Desc
 	labels []string
 }{

@@ -29,6 +29,8 @@ const (
 	Limited
 	Slow
 	Aborted
+	// slowKeys counts the keys of slow requests. It has no series.
+	slowKeys
 	counters
 )
 
@@ -127,6 +129,7 @@ func (l *Ledger) NoteSlow(e *slowlog.Entry) {
 		l.Of(e.Namespace).Add(Aborted, 1)
 	} else {
 		l.Of(e.Namespace).Add(Slow, 1)
+		l.Of(e.Namespace).Add(slowKeys, int64(max(e.Keys, 1)))
 	}
 }
 
@@ -171,10 +174,12 @@ func (l *Ledger) Recent() (recent []*adminv1.NamespaceUse) {
 			return float64(present[c]-from.counts[c]) / max(time.Since(from.at).Seconds(), 1)
 		}
 		count := func(c Counter) uint64 { return uint64(present[c] - history[0].counts[c]) }
+		// Only keys are counted, so all requests are taken to have as many as the slow ones. Otherwise slow batches would seem rare.
+		requests := (count(Gets) + count(Puts) + count(Scans)) / max(count(slowKeys)/max(count(Slow), 1), 1)
 		recent = append(recent, &adminv1.NamespaceUse{
 			NamespaceId: id, GetsPerSecond: rate(Gets), PutsPerSecond: rate(Puts), ScansPerSecond: rate(Scans),
 			ReadBytesPerSecond: rate(ReadBytes), WrittenBytesPerSecond: rate(WrittenBytes), Busy: rate(Nanoseconds) / 1e9, RefusedPerSecond: rate(Refused),
-			Requests: count(Gets) + count(Puts) + count(Scans), Slow: count(Slow), Aborted: count(Aborted), Limited: count(Limited),
+			Requests: requests, Slow: count(Slow), Aborted: count(Aborted), Limited: count(Limited),
 		})
 	}
 	return recent

@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
 
 func TestBucket(t *testing.T) {
@@ -85,4 +86,13 @@ func TestSeriesOfManyNamespaces(t *testing.T) {
 			t.Errorf("after most were dropped: %d labels, and the others have %v", len(then), then[others])
 		}
 	})
+}
+
+func TestASlowBatchIsOneOfFewRequests(t *testing.T) {
+	l := New(func() *topology.Topology { return namespaces(1) }, prometheus.NewRegistry())
+	l.Of(1).Add(Puts, 4*200)
+	l.NoteSlow(&slowlog.Entry{Namespace: 1, Keys: 200})
+	if use := l.Recent()[0]; use.GetSlow() != 1 || use.GetRequests() != 4 {
+		t.Errorf("%d of %d requests are slow, want 1 of 4", use.GetSlow(), use.GetRequests())
+	}
 }
