@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -118,6 +119,7 @@ func (c *conn) flushAndRead() error {
 			a.filled <- struct{}{}
 		})
 	}
+	demoted := c.dropRefusals()
 	err := c.flush()
 	if !a.timer.Stop() {
 		c.in.interrupt()
@@ -125,5 +127,5 @@ func (c *conn) flushAndRead() error {
 			(&call{conn: c}).reported(engine.Errorf("the client reads no replies, and the node has no room for more of its pipeline: raise the limit with kvctl config set %s", topology.KeyMaxCommandBytes))
 		}
 	}
-	return err
+	return cmp.Or(err, demoted)
 }

@@ -103,6 +103,12 @@ func (s *Server) find(id int64) *conn {
 	return s.mu.clients[id]
 }
 
+func (s *Server) everyClient() []*conn {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.mu.clients))
+}
+
 // describePort answers the roster.
 func (s *Server) describePort(r *roster.Request) *roster.Port {
 	p := &roster.Port{}
@@ -110,10 +116,7 @@ func (s *Server) describePort(r *roster.Request) *roster.Port {
 		p.Address = s.cfg.Transport.Ports.Addresses[port.Redis]
 	}
 	if r.GetList() {
-		s.mu.Lock()
-		all := slices.Collect(maps.Values(s.mu.clients))
-		s.mu.Unlock()
-		p.Clients = topology.Convert(all, (*conn).describe)
+		p.Clients = topology.Convert(s.everyClient(), (*conn).describe)
 	}
 	for _, id := range r.GetKill() {
 		if c := s.find(id); c != nil {

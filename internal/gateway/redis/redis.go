@@ -102,6 +102,7 @@ type Server struct {
 	keyLocks   keyLocks
 	feeds      feeds
 	tracked    tracking.Table
+	primaries  atomic.Pointer[primaries]
 	// views has a sentinelView, and censuses a *census, for the identifiers of the namespaces that clients have asked about.
 	views, censuses sync.Map
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
@@ -122,6 +123,7 @@ func New(cfg Config) *Server {
 	s.mu.clients = map[int64]*conn{}
 	s.refusalLog = rate.NewLimiter(1, 10)
 	s.feeds.of = map[uint32]*feed{}
+	s.primaries.Store(&primaries{})
 	cfg.Hub.OnSignal(s.wake)
 	return s
 }
@@ -138,7 +140,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 	defer s.conns.Wait()
 	s.cfg.Roster.Serve(s.describePort)
-	for _, task := range []func(context.Context){s.probe, s.watchMasters} {
+	for _, task := range []func(context.Context){s.probe, s.watchMasters, s.watchRoles} {
 		s.conns.Go(func() {
 			for tick := time.Tick(waiting.ProbeInterval); ctx.Err() == nil && work.Err() == nil; {
 				select {

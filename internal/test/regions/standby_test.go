@@ -1,13 +1,16 @@
 package regions
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"testing"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -57,6 +60,61 @@ func TestSwitchingToAStandbyAndBack(t *testing.T) {
 		eu.do("standby rm -n shop")
 		us.do("standby ls", "no namespace")
 		eu.refuses("put k 1 -n shop", "read-only")
+	})
+}
+
+// Clients of Redis look for the master again after they were disconnected. After READONLY, some of them give up.
+func TestASwitchDisconnectsClientsOfRedis(t *testing.T) {
+	bubble(t, func(t *testing.T, start func(string, sim.Config) *cluster) {
+		eu, us := start("eu", sim.Config{Redis: true}), start("us", sim.Config{Redis: true})
+		eu.do("namespace set default --redis")
+		eu.do("namespace create other")
+		eu.do("standby add us -n default", "follows")
+		open := func(args ...string) *resp.Conn {
+			conn := eu.Redis("node2")
+			if reply, err := conn.Do(args...); err != nil || reply[0] == '-' {
+				t.Fatalf("%s: %q, %v", args, reply, err)
+			}
+			return conn
+		}
+		writer, subscriber, bystander := open("PING"), open("SUBSCRIBE", "news"), open("SELECT", "other")
+		defer bystander.Close()
+		defer subscriber.Close()
+		acknowledged := make(chan int, 1)
+		go func() {
+			defer writer.Close()
+			for n := 0; ; n++ {
+				if reply, err := writer.Do("INCR", "n"); err != nil || reply[0] != ':' {
+					if reply != "" {
+						t.Errorf("a write during the switch got %q", reply)
+					}
+					acknowledged <- n
+					return
+				}
+				time.Sleep(20 * time.Millisecond)
+			}
+		}()
+		eu.do("standby switch -n default", "is the primary in us")
+		us.redis("INCRBY n 0", fmt.Sprintf(":%d\r\n", <-acknowledged))
+		if reply, err := subscriber.Receive(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("the subscriber is still connected: %q, %v", reply, err)
+		}
+
+		late := open("GET", "n") // a load balancer has not noticed yet
+		defer late.Close()
+		if err := late.Send(append(resp.Encode("PING"), resp.Encode("INCR", "n")...)); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []string{"+PONG\r\n", ""} {
+			if reply, err := late.Receive(); reply != want {
+				t.Errorf("a late client got %q, %v; want %q", reply, err, want)
+			}
+		}
+		if reply, err := bystander.Do("SET", "k", "1"); reply != "+OK\r\n" {
+			t.Errorf("a client of another namespace got %q, %v", reply, err)
+		}
+		time.Sleep(time.Minute)
+		eu.redis("INCR n", "-READONLY ")
 	})
 }
 
