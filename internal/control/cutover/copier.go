@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -33,6 +35,8 @@ type copier struct {
 	*job
 	target uint32
 	term   uint64
+	// from is the checkpoint with which the term has begun.
+	from   *topologyv1.Checkpoint
 	stream grpc.BidiStreamingClient[adminv1.RunCopierRequest, adminv1.RunCopierResponse]
 	// ctx ends with the stream, and its cause says why.
 	ctx     context.Context
@@ -40,9 +44,24 @@ type copier struct {
 	running sync.WaitGroup
 }
 
-// startCopier begins a term (rule 8), and has a node copy. That lifts a hold. source is the identifier of the namespace that it reads. The
-// caller must close the copier.
+// startCopier has a node copy. That lifts a hold. source is the identifier of the namespace that it reads. The caller must close the copier.
 func (j *job) startCopier(ctx context.Context, target, source uint32, request *adminv1.RunCopierRequest) (*copier, error) {
+	c, err := j.beginTerm(ctx, target, source, proto.CloneOf(request))
+	if err != nil || request.GetSource() == nil || hasToken(c.from) || mutant.On("copy-before-checkpoint") {
+		return c, err
+	}
+	// This term only finds the position in the feed, which the next one begins by agreeing on (rule 14).
+	_, err = c.await(ctx, func(r *adminv1.RunCopierResponse) bool { return hasToken(r.GetCheckpoint()) })
+	if err = c.close(err); err != nil {
+		return nil, err
+	}
+	return j.beginTerm(ctx, target, source, request)
+}
+
+func hasToken(at *topologyv1.Checkpoint) bool { return len(at.GetToken()) > 0 }
+
+// beginTerm names a copier (rule 8), and opens the stream to it.
+func (j *job) beginTerm(ctx context.Context, target, source uint32, request *adminv1.RunCopierRequest) (*copier, error) {
 	s, err := j.change(ctx, func(s *clusterstate.State, ns topology.Namespace) (*topologyv1.Command, error) {
 		if s.Topology.NamespaceByID(target) == nil {
 			return nil, errOutdated
@@ -54,7 +73,7 @@ func (j *job) startCopier(ctx context.Context, target, source uint32, request *a
 		}
 		if s.Checkpoint(target) == nil {
 			cmd.checkpoint(&topologyv1.Checkpoint{Target: target, Source: source})
-		} else if at := j.known().copier.GetCheckpoint(); at.GetTarget() == target && named.Replaces != 0 {
+		} else if at := j.known().copier.GetCheckpoint(); at.GetTarget() == target && hasToken(at) && named.Replaces != 0 {
 			cmd.checkpoint(at)
 		}
 		return cmd.update(named).Command, nil
@@ -71,9 +90,9 @@ func (j *job) startCopier(ctx context.Context, target, source uint32, request *a
 	if err != nil {
 		return nil, err
 	}
-	c := &copier{job: j, target: target, term: ns.CopierTerm}
+	c := &copier{job: j, target: target, term: ns.CopierTerm, from: s.Checkpoint(target)}
 	c.ctx, c.end = context.WithCancelCause(ctx)
-	request.Term, request.Checkpoint = c.term, s.Checkpoint(target)
+	request.Term, request.Checkpoint = c.term, c.from
 	j.note(func(s *status) {
 		s.copier = &adminv1.RunCopierResponse{Checkpoint: request.Checkpoint, Moment: s.momentOf(target), LagMs: uint64(s.lag().Milliseconds())}
 		s.copierAt = time.Now()

@@ -104,7 +104,7 @@ func (c *copier) present(ctx context.Context) (client.Change, error) {
 	return client.Change{}, ctx.Err()
 }
 
-// readAhead notes that the copier has read the source's records instead of its feed. The target is no moment before the feed has caught up.
+// readAhead notes that the target may have records that are later than the watermark. It is no moment before the feed has caught up.
 func (c *copier) readAhead(ctx context.Context) error {
 	now, err := c.present(ctx)
 	if err == nil {
@@ -123,6 +123,16 @@ func (c *copier) follow(ctx context.Context) error {
 	}
 	if c.aheadMs = c.aheadBy(&first, time.Now()); len(c.at.GetToken()) == 0 {
 		c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = first.Token, first.Timestamp })
+		if !mutant.On("copy-before-checkpoint") { // the next term copies (rule 14)
+			c.reached(0)
+			<-ctx.Done()
+			return ctx.Err()
+		}
+	}
+	if c.log == nil && c.route != nil && c.at.GetHorizon() != 0 { // an earlier copier may have applied a part of what follows the checkpoint
+		if err := c.readAhead(ctx); err != nil {
+			return err
+		}
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	steps, token := make(chan *step, 2), c.at.GetToken()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
@@ -134,6 +135,37 @@ func TestChangesAfterTheScan(t *testing.T) {
 		if after := c.records(); !reflect.DeepEqual(after, before) {
 			t.Errorf("%+v has become %+v", before, after)
 		}
+	})
+}
+
+// The leader dies as soon as the first records are copied, and the next copier begins much later.
+func TestChangesBeforeTheFirstCheckpoint(t *testing.T) {
+	single(t, sim.Config{Node: func(cfg *node.Config) { cfg.MoveBytesPerSecond = 64 << 10 }}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --redis --feed 10m")
+		c.do("put gone 1")
+		for i := range 4 { // so that the feed has a page of the list before the scan has
+			c.redis(fmt.Sprintf("SET padding%d %s", i, strings.Repeat("x", 500_000)), "+OK")
+		}
+		time.Sleep(10 * time.Second)
+		elements := 0
+		push := func(times int) {
+			for range times {
+				elements++
+				c.redis("RPUSH list "+strings.Repeat("x", 900), fmt.Sprintf(":%d\r\n", elements))
+				time.Sleep(30 * time.Millisecond)
+			}
+		}
+		push(200)
+		c.do("namespace set default --partition tag --wait=false")
+		push(50)
+		c.Crash("orch1", sim.Kill)
+		c.do("del gone")
+		time.Sleep(20 * time.Second)
+		c.Start("orch1")
+		time.Sleep(5 * time.Second)
+		c.awaitOperation()
+		c.redis("GET gone", "$-1")
+		c.redis("LRANGE list 0 -1", fmt.Sprintf("*%d\r\n", elements))
 	})
 }
 

@@ -17,7 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
-// shop is an application with a bank, a counter and a queue in one namespace. It notes what it was told, to check a copy against that.
+// shop is an application with a bank, a counter, sessions and a queue in one namespace. It notes what it was told, to check a copy against that.
 type shop struct {
 	t       *testing.T
 	in      client.CallOption
@@ -30,6 +30,8 @@ type shop struct {
 		counts []count
 		unsure int64
 		jobs   []int
+		// open has the sessions that were stored, oldest first, and closed those that were deleted.
+		open, closed [][]byte
 		// longest is the time of the slowest request, and failures has the errors.
 		longest  time.Duration
 		failures []error
@@ -57,6 +59,7 @@ func openShop(c *cluster, namespace string, seed uint64) *shop {
 	})
 	s.every(s.audit)
 	s.every(s.increment)
+	s.every(s.rotateSessions)
 	if c.topology().Namespace(namespace).HasHeads() {
 		s.every(s.enqueue)
 		s.every(func(ctx context.Context, c *client.Client) error {
@@ -122,6 +125,27 @@ func (s *shop) increment(ctx context.Context, c *client.Client) error {
 	return err
 }
 
+// rotateSessions stores a key, and deletes one that is some seconds old. No later write mends what a copy has missed of them.
+func (s *shop) rotateSessions(ctx context.Context, c *client.Client) error {
+	key := fmt.Append(nil, "session", time.Now().UnixMicro())
+	if _, err := c.Put(ctx, key, []byte("1"), s.in); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	if s.mu.open = append(s.mu.open, key); len(s.mu.open) <= 30 {
+		s.mu.Unlock()
+		return nil
+	}
+	key, s.mu.open = s.mu.open[0], s.mu.open[1:]
+	s.mu.Unlock()
+	_, err := c.Delete(ctx, key, s.in)
+	if s.mu.Lock(); err == nil {
+		s.mu.closed = append(s.mu.closed, key)
+	}
+	s.mu.Unlock()
+	return err
+}
+
 // enqueue adds a job that is large enough for the queue to have pages.
 func (s *shop) enqueue(ctx context.Context, c *client.Client) error {
 	i := int(time.Now().UnixMicro()) // also unlike those of an earlier shop
@@ -160,6 +184,12 @@ func (s *shop) check(c *cluster) {
 	}
 	if last, sure := counts[len(counts)-1].value, int64(len(counts)); sure < 20 || last > sure+s.mu.unsure {
 		s.t.Errorf("the counter is %d after %d increments, and %d that are unsure", last, sure, s.mu.unsure)
+	}
+	records := c.records(s.in)
+	for i, key := range slices.Concat(s.mu.open, s.mu.closed) {
+		if _, has := records[string(key)]; has != (i < len(s.mu.open)) {
+			s.t.Errorf("%s exists: %t", key, has)
+		}
 	}
 	if len(s.mu.jobs) > 0 {
 		stored := s.storedJobs(c)
