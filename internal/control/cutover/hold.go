@@ -26,6 +26,8 @@ const (
 	maxHold = 1600 * time.Millisecond
 	// maxClosing is how long the logs close sooner without a hold. Writes that take longer than changelog.CutoverLag suffer meanwhile.
 	maxClosing = 10 * time.Second
+	// drainTime is how long a worker has to note the job that it has taken.
+	drainTime = 200 * time.Millisecond
 	// nodeTimeout bounds a call to a node.
 	nodeTimeout = 10 * time.Second
 )
@@ -77,6 +79,12 @@ func (j *job) handOver(ctx context.Context, to successor) error {
 		if err != nil {
 			return err
 		}
+	}
+	if _, elsewhere := to.(standby); elsewhere && !mutant.On("switch-without-draining") { // rule 15
+		if _, err := a.enter(ctx, topology.Draining); err != nil {
+			return err
+		}
+		sleep(ctx, drainTime)
 	}
 	var final hlc.Timestamp
 	err := within(ctx, maxHold, errBehind, func(ctx context.Context) (err error) {

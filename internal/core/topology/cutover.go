@@ -23,6 +23,8 @@ const (
 	Announced
 	// Closing: the logs close sooner, so a copier is less far behind.
 	Closing
+	// Draining: blocking commands of Redis take nothing, so that workers can note what they have taken before the hold.
+	Draining
 	// Held: new requests wait.
 	Held
 )

@@ -58,7 +58,7 @@ func (c *call) waitUnlocked(ctx context.Context, w *waiting.Waiter) bool {
 // tryKeys tries the command once. A pop over several partitions tries one key at a time: as transactions, the pops of many workers would
 // refuse each other.
 func (c *call) tryKeys(keys [][]byte, woken bool) (r engine.Result, err error) {
-	switch {
+	switch c.awaitHold(); {
 	case !c.hasCollections() || c.withinPartition(c.database.StoredAll(c.def.Keys(c.args))):
 		return c.try(c.args, keys, woken)
 	case c.def.PopFrom(c.args, nil) == nil:

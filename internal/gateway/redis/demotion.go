@@ -62,3 +62,17 @@ func (c *conn) dropRefusals() error {
 	}
 	return nil
 }
+
+// maxDrainWait bounds awaitHold, since the orchestrators may fail meanwhile. drainPoll is how often it looks.
+const maxDrainWait, drainPoll = time.Second, 10 * time.Millisecond
+
+// awaitHold keeps a blocking command from taking a job just before a switch.
+func (c *conn) awaitHold() {
+	draining := func() bool {
+		ns := c.cfg.Topology().Namespace(c.namespace)
+		return ns != nil && ns.Cutover == topology.Draining
+	}
+	for waited := time.Duration(0); waited < maxDrainWait && draining(); waited += drainPoll {
+		time.Sleep(drainPoll)
+	}
+}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -115,6 +117,33 @@ func TestASwitchDisconnectsClientsOfRedis(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		eu.redis("INCR n", "-READONLY ")
+	})
+}
+
+// The worker takes jobs as Celery does. One that is neither queued nor noted is lost.
+func TestAWorkerNotesItsJobBeforeASwitch(t *testing.T) {
+	bubble(t, func(t *testing.T, start func(string, sim.Config) *cluster) {
+		eu, us := start("eu", sim.Config{Redis: true}), start("us", sim.Config{Redis: true})
+		eu.do("namespace set default --redis")
+		eu.redis("RPUSH jobs"+strings.Repeat(" job", 1000), ":1000")
+		eu.do("standby add us -n default", "follows")
+		var workers sync.WaitGroup
+		for _, node := range eu.nodes() {
+			worker := eu.Redis(node)
+			workers.Go(func() {
+				defer worker.Close()
+				for _, err := worker.Do("BRPOP", "jobs", "1"); err == nil; _, err = worker.Do("BRPOP", "jobs", "1") {
+					time.Sleep(50 * time.Millisecond)
+					if reply, err := worker.Do("RPUSH", "noted", "job"); err != nil || reply[0] != ':' {
+						t.Errorf("a job cannot be noted: %q, %v", reply, err)
+						return
+					}
+				}
+			})
+		}
+		eu.do("standby switch -n default", "is the primary in us")
+		workers.Wait()
+		us.redis("EVAL return(redis.call('LLEN','jobs')+redis.call('LLEN','noted')) 0", ":1000")
 	})
 }
 

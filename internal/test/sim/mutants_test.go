@@ -244,6 +244,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"standby-log-not-replayed", "a promotion leaves the redo log out", "regions", "TestPromotionAfterAPowerCut"},
 	{"promotion-below-the-source", "a promoted standby issues versions below those of the old primary", "regions", "TestTokensRiseAfterAPromotion"},
 	{"switch-without-catching-up", "a primary hands over before its standby has the last writes", "regions", "TestSwitchingToAStandbyAndBack"},
+	{"switch-without-draining", "a worker gets a job just before a switch, and cannot note it", "regions", "TestAWorkerNotesItsJobBeforeASwitch"},
 	{"old-primary-stays", "the old primary takes writes after it has learned of a promotion", "regions", "TestPromotionAndTheReturnOfThePrimary"},
 	// These break rules of internal/node/clusterlink/DESIGN.md.
 	{"link-renews-versions", "records get new versions where they arrive", "regions", "TestConflicts"},

@@ -252,8 +252,10 @@ const (
 	Cutover_CUTOVER_ANNOUNCED Cutover = 1
 	// The logs also close sooner.
 	Cutover_CUTOVER_CLOSING Cutover = 2
-	// New requests also wait.
-	Cutover_CUTOVER_HELD Cutover = 3
+	// Workers also get no new jobs.
+	Cutover_CUTOVER_DRAINING Cutover = 3
+	// All new requests wait.
+	Cutover_CUTOVER_HELD Cutover = 4
 )
 
 // Enum value maps for Cutover.
@@ -262,13 +264,15 @@ var (
 		0: "CUTOVER_UNSPECIFIED",
 		1: "CUTOVER_ANNOUNCED",
 		2: "CUTOVER_CLOSING",
-		3: "CUTOVER_HELD",
+		3: "CUTOVER_DRAINING",
+		4: "CUTOVER_HELD",
 	}
 	Cutover_value = map[string]int32{
 		"CUTOVER_UNSPECIFIED": 0,
 		"CUTOVER_ANNOUNCED":   1,
 		"CUTOVER_CLOSING":     2,
-		"CUTOVER_HELD":        3,
+		"CUTOVER_DRAINING":    3,
+		"CUTOVER_HELD":        4,
 	}
 )
 
@@ -3982,12 +3986,13 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x1cREAD_REPAIR_MODE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19READ_REPAIR_MODE_BLOCKING\x10\x01\x12\x1a\n" +
 	"\x16READ_REPAIR_MODE_ASYNC\x10\x02\x12\x18\n" +
-	"\x14READ_REPAIR_MODE_OFF\x10\x03*`\n" +
+	"\x14READ_REPAIR_MODE_OFF\x10\x03*v\n" +
 	"\aCutover\x12\x17\n" +
 	"\x13CUTOVER_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11CUTOVER_ANNOUNCED\x10\x01\x12\x13\n" +
-	"\x0fCUTOVER_CLOSING\x10\x02\x12\x10\n" +
-	"\fCUTOVER_HELD\x10\x03*R\n" +
+	"\x0fCUTOVER_CLOSING\x10\x02\x12\x14\n" +
+	"\x10CUTOVER_DRAINING\x10\x03\x12\x10\n" +
+	"\fCUTOVER_HELD\x10\x04*R\n" +
 	"\tAuditMode\x12\x1a\n" +
 	"\x16AUDIT_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11AUDIT_MODE_WRITES\x10\x01\x12\x12\n" +
