@@ -37,6 +37,8 @@ type trouble struct {
 	fault atomic.Int32
 	// left is how many writes still succeed on a full disk.
 	left atomic.Int64
+	// manifestFailures counts the writes of a manifest that have found no space, since the last one that has.
+	manifestFailures atomic.Int64
 	// rotten is set while the disk may have a flipped bit.
 	rotten atomic.Bool
 	// hits counts the operations that failed.
@@ -45,6 +47,7 @@ type trouble struct {
 
 func (d *trouble) set(f DiskFault) {
 	d.left.Store(0)
+	d.manifestFailures.Store(0)
 	d.fault.Store(int32(f))
 }
 
@@ -62,12 +65,29 @@ func (d *trouble) fails(op errorfs.Op) error {
 			d.left.Store(ballastWrites)
 			return nil
 		}
-		if takesSpace(op.Kind) && d.left.Add(-1) < 0 {
+		full := takesSpace(op.Kind) && d.left.Add(-1) < 0
+		if strings.Contains(op.Path, "MANIFEST-") && writes(op.Kind) {
+			full = d.failsInManifest(op.Kind, full)
+		}
+		if full {
 			d.hits.Add(1)
 			return syscall.ENOSPC
 		}
 	}
 	return nil
+}
+
+// failsInManifest moves the failure of a write's second attempt to the sync. Either ends the process. But after a failed write Pebble
+// can never flush again, and a simulated process cannot end while its writes wait for that.
+func (d *trouble) failsInManifest(k errorfs.OpKind, full bool) bool {
+	switch {
+	case !takesSpace(k):
+		return d.manifestFailures.Load() > 1
+	case full:
+		return d.manifestFailures.Add(1) == 1
+	}
+	d.manifestFailures.CompareAndSwap(1, 0)
+	return false
 }
 
 func writes(k errorfs.OpKind) bool {
