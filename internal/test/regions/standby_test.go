@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
@@ -221,6 +222,18 @@ func TestPromotionAfterAPowerCut(t *testing.T) {
 			return time.Millisecond, 0
 		})
 		time.Sleep(10 * time.Second)
+		counter := func() string { // of one replica, so that it is seen before the step has ended
+			v, err := us.client.Get(t.Context(), []byte("counter"), shops[0].in, client.R("one"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return string(v.Value)
+		}
+		for before, began := counter(), time.Now(); counter() == before; {
+			if time.Since(began) > time.Minute {
+				t.Fatal("the standby does not follow")
+			}
+		}
 		acrossSites(eu, us, eu.Net.Cut)
 		for _, node := range us.nodes() {
 			us.Crash(node, sim.PowerCut)
