@@ -3,6 +3,7 @@ package topology
 import (
 	"cmp"
 	"slices"
+	"sort"
 	"strings"
 	"sync/atomic"
 
@@ -184,9 +185,11 @@ func (t *Topology) Namespace(name string) *Namespace {
 	return nil
 }
 
-// namespaceAt returns the position of the namespace with an identifier, or where it belongs.
+// namespaceAt returns the position of the namespace with an identifier, or where it belongs. Each call of a replica asks several times,
+// and slices.BinarySearchFunc would copy the namespaces that it compares.
 func (t *Topology) namespaceAt(id uint32) (int, bool) {
-	return slices.BinarySearchFunc(t.Namespaces, id, func(ns Namespace, id uint32) int { return cmp.Compare(ns.ID, id) })
+	i := sort.Search(len(t.Namespaces), func(i int) bool { return t.Namespaces[i].ID >= id })
+	return i, i < len(t.Namespaces) && t.Namespaces[i].ID == id
 }
 
 // NamespaceByID returns the namespace of an identifier, or nil.
