@@ -2,6 +2,7 @@ package storage
 
 import (
 	"iter"
+	"math/bits"
 	"slices"
 	"sort"
 	"strings"
@@ -323,22 +324,27 @@ type stripeSet [stripes / 64]uint64
 
 func (s *stripeSet) add(i int) { s[i/64] |= 1 << (i % 64) }
 
-func (s *stripeSet) has(i int) bool { return s[i/64]&(1<<(i%64)) != 0 }
-
-func (l *latches) lock(set *stripeSet) {
-	for i := range l.stripes {
-		if set.has(i) {
-			l.stripes[i].mu.Lock()
-			l.stripes[i].seq.Add(1)
+// all yields the stripes in ascending order.
+func (s *stripeSet) all(yield func(int) bool) {
+	for w, word := range s {
+		for ; word != 0; word &= word - 1 {
+			if !yield(64*w + bits.TrailingZeros64(word)) {
+				return
+			}
 		}
 	}
 }
 
+func (l *latches) lock(set *stripeSet) {
+	for i := range set.all {
+		l.stripes[i].mu.Lock()
+		l.stripes[i].seq.Add(1)
+	}
+}
+
 func (l *latches) unlock(set *stripeSet) {
-	for i := range l.stripes {
-		if set.has(i) {
-			l.stripes[i].seq.Add(1)
-			l.stripes[i].mu.Unlock()
-		}
+	for i := range set.all {
+		l.stripes[i].seq.Add(1)
+		l.stripes[i].mu.Unlock()
 	}
 }
