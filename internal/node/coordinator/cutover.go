@@ -45,14 +45,17 @@ const maxHeld = maxRequests
 // served until leaveGate is called, also after an error.
 func (a *admission) passGate(name string) (*topology.Namespace, error) {
 	r, c := a.run, a.run.c
-	_, ns, _ := c.namespace(name) // the request finds out why there is none
+	t, ns, _ := c.namespace(name) // the request finds out why there is none
 	for {
 		if a.served = &c.gate.unknown; ns != nil {
 			a.served = c.gate.counterOf(ns.Name)
 		}
 		// It counts before it looks again. So either it sees a hold, or Quiet sees it.
 		a.served.Add(1)
-		if _, ns, _ = c.namespace(name); ns == nil {
+		if c.cfg.Fence.Topology() != t {
+			t, ns, _ = c.namespace(name)
+		}
+		if ns == nil {
 			return nil, nil
 		}
 		if ns.Cutover != topology.Held || a.op != opPut && mutant.On("reads-not-held") {
