@@ -16,6 +16,9 @@ type Config struct {
 	// A flow that holds less than Floor does not wait while all flows hold less than Capacity and Reserve together. Otherwise a short
 	// request would have to wait until a long one of another flow has ended.
 	Floor, Reserve int64
+	// A flow that waits continues when Burst is free, or as much as it holds, or it is below Floor. Its tickets then begin together, and
+	// not one for each that ends. TCP avoids its silly window syndrome in the same way (RFC 813).
+	Burst int64
 }
 
 // Queue is safe for concurrent use. F identifies a flow.
@@ -86,6 +89,12 @@ func (q *Queue[F]) hasRoomFor(f *flow[F]) bool {
 }
 
 // REQUIRES: q.mu is held.
+func (q *Queue[F]) isWorthWaking(f *flow[F]) bool {
+	m := &q.mu
+	return f.held < m.Floor || m.Capacity-m.held >= min(f.held, m.Burst)
+}
+
+// REQUIRES: q.mu is held.
 func (q *Queue[F]) hold(t *Ticket[F]) {
 	t.flow.held += t.cost
 	q.mu.held += t.cost
@@ -148,7 +157,7 @@ func (q *Queue[F]) dispatchAndUnlock() {
 	wakes := make([]func(), 0, 4)
 	for len(q.mu.backlogged) > 0 {
 		f := slices.MinFunc(q.mu.backlogged, func(a, b *flow[F]) int { return int(a.held - b.held) })
-		if !q.hasRoomFor(f) {
+		if !q.hasRoomFor(f) || len(wakes) == 0 && !q.isWorthWaking(f) {
 			break
 		}
 		t := f.waiting.Front().Value.(*Ticket[F])

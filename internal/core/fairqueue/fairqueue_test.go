@@ -38,6 +38,23 @@ func TestRoomGoesToTheFlowThatHoldsLeast(t *testing.T) {
 	}
 }
 
+func TestAFlowContinuesInBursts(t *testing.T) {
+	l := &line{Queue: New[string](Config{Capacity: 8, Burst: 3})}
+	var tickets []*Ticket[string]
+	for range 20 {
+		ticket, _ := l.enter("busy", 1)
+		tickets = append(tickets, ticket)
+	}
+	var woken []int
+	for _, ticket := range tickets[:6] {
+		l.Leave(ticket)
+		woken = append(woken, len(l.woken))
+	}
+	if want := []int{0, 0, 3, 3, 3, 6}; !slices.Equal(woken, want) {
+		t.Errorf("woken after each end: %v, want %v", woken, want)
+	}
+}
+
 func TestFloorAndReserve(t *testing.T) {
 	l := &line{Queue: New[string](Config{Capacity: 2, Floor: 1, Reserve: 2})}
 	var got []bool

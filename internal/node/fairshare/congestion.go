@@ -20,11 +20,11 @@ const (
 	period        = 25 * time.Millisecond
 	periodSamples = 4
 	// minCapacity is so much work that requests still share commits and frames. firstCapacity is that of a window that was not in use.
-	minCapacity   = 2 * floor
+	minCapacity   = 3 * floor
 	firstCapacity = 256
 	maxCapacity   = 1 << 20
 	// At the least capacity, the pause grows by two steps in each period above pauseDelay, up to maxPause, and shrinks by one in the others.
-	pauseDelay          = 6 * time.Millisecond
+	pauseDelay          = 8 * time.Millisecond
 	pauseStep, maxPause = 10, 400
 	// baseMemory is for how long the least delay counts as the base delay.
 	baseMemory = time.Minute

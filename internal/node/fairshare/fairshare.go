@@ -47,7 +47,7 @@ type Window struct {
 
 // New returns a window that is not in use. Tick must be called. tasks may be nil.
 func New(tasks *background.Tasks, metrics prometheus.Registerer) *Window {
-	w := &Window{tasks: tasks, Queue: fairqueue.New[uint32](fairqueue.Config{Capacity: maxCapacity, Floor: floor, Reserve: maxCapacity})}
+	w := &Window{tasks: tasks, Queue: fairqueue.New[uint32](fairqueue.Config{Capacity: maxCapacity, Floor: floor, Reserve: maxCapacity, Burst: 2 * floor})}
 	w.control.init(w.Queue)
 	metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "coordinator", Name: "window", Help: "Keys that the namespaces may have under way together before the busiest one waits; 0 while only one is in use.",
