@@ -30,8 +30,8 @@ type demand struct {
 	adds bool
 	// unmetered is set if the rate limit does not apply, because it would break a backup, a watch or a link.
 	unmetered bool
-	// waitsLater is set if it calls awaitShare itself. A write that gets its version first is not held to Limits.StartBy: its wait is
-	// then like a delay of the network.
+	// waitsLater is set if it calls awaitShare itself. A write that has its version is not held to Limits.StartBy: the rest of its wait is
+	// like a delay of the network.
 	waitsLater bool
 }
 
@@ -97,28 +97,55 @@ func (a *admission) awaitRate(now, until time.Time) error {
 		ns.Name, ns.Limits.MaxRatePerNode, parse.ShellWord(ns.Name)).With("namespace", ns.Name).With("limit", ns.Limits.MaxRatePerNode).RetryIn(wait - until.Sub(now)/2)
 }
 
-// awaitShare takes the request's place in the window, where the size of its reply is taken to be the usual one. If its turn does not come
-// in time, or too much waits already, it continues without: the node is then overloaded, which is the business of the limiters.
+// awaitShare returns when the request has its place in the window. If its turn does not come in time, or too much waits already, it
+// continues without: the node is then overloaded, which is the business of the limiters.
 func (a *admission) awaitShare(startBy time.Time) {
+	if a.standInLine(startBy) {
+		a.run.c.cfg.Window.Overdraw(&a.ticket)
+	}
+	if a.ticket.Cost() > 0 {
+		a.turn = time.Now()
+	}
+}
+
+// standInLine is the part of awaitShare that a write may call before it gets its version, and reports whether it still waits. An early
+// version would be overtaken by those of other coordinators, and the write would have to be made twice.
+func (a *admission) standInLine(startBy time.Time) (waits bool) {
+	r, w := a.run, a.run.c.cfg.Window
+	if a.ticket.Cost() == 0 && !a.joinLine() || a.inLineUntil.IsZero() {
+		return false
+	}
+	until := earlier(a.inLineUntil, a.patience(startBy))
+	r.spend(slowlog.Share, func() {
+		for waits = w.Waits(&a.ticket); waits && time.Now().Before(until) && r.err() == nil; waits = w.Waits(&a.ticket) {
+			r.wait(until)
+		}
+	})
+	if !waits {
+		a.inLineUntil = time.Time{}
+	}
+	return waits
+}
+
+// joinLine takes a ticket if the window is in use, and reports whether the request has to wait. The size of its reply is taken to be the
+// usual one.
+func (a *admission) joinLine() bool {
 	r, w := a.run, a.run.c.cfg.Window
 	if a.account == nil || !w.Active() {
-		return
+		return false
 	}
 	cost := fairshare.Cost(a.keys, a.bytes+a.account.ReplyBytes[a.op].Get())
 	if a.op == opScan {
 		cost += scanCost
 	}
-	if !w.Enter(&a.ticket, a.namespace.ID, cost, r.wake) {
-		_, wanted := w.Held(a.namespace.ID)
-		until, fits := a.patience(startBy), wanted <= fairshare.Cost(0, int(r.c.inFlightLimit()))
-		r.spend(slowlog.Share, func() {
-			for fits && w.Waits(&a.ticket) && time.Now().Before(until) && r.err() == nil {
-				r.wait(until)
-			}
-		})
-		w.Overdraw(&a.ticket)
+	if w.Enter(&a.ticket, a.namespace.ID, cost, r.wake) {
+		return false
 	}
-	a.turn = time.Now()
+	a.inLineUntil = time.Now()
+	if _, wanted := w.Held(a.namespace.ID); wanted <= fairshare.Cost(0, int(r.c.inFlightLimit())) {
+		a.inLineUntil = a.patience(time.Time{})
+	}
+	return true
 }
 
 // evictionLags reports whether a namespace that evicts has so much more than its limit that writers have to slow down.

@@ -96,9 +96,9 @@ type admission struct {
 	// namespace and account are nil if the request is not accounted for.
 	namespace *topology.Namespace
 	account   *usage.Account
-	// ticket is its place in the window since turn, if it needs one.
-	ticket fairshare.Ticket
-	turn   time.Time
+	// ticket is its place in the window since turn, if it needs one. It waits for that until inLineUntil at most.
+	ticket            fairshare.Ticket
+	turn, inLineUntil time.Time
 	// replyBytes is set by the request before it ends.
 	replyBytes int
 	// served is the counter of the gate that it has passed, or nil.

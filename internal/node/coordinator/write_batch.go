@@ -73,6 +73,7 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 	if d.adds && c.isFull(ns) {
 		return nil, errNamespaceFull(ns.Name)
 	}
+	admission.standInLine(startBy)
 	parts := map[uint32]*batchPart{}
 	var first record.Version
 	for i, op := range r.GetOperations() {

@@ -119,6 +119,7 @@ func (w *writeRequest) execute(a *admission) error {
 	if tr := w.write.trace; tr != nil {
 		tr.add(kvv1.TraceEvent_KIND_RECEIVED, "", "%s of a key in vnode %d of namespace %s: W=%d of N=%d", w.verb, w.write.vnode, ns.Name, ns.Writes(spec)[0].Need, ns.N)
 	}
+	a.standInLine(w.startBy)
 	if w.write.entries, err = w.encode(nil); err != nil {
 		return err
 	}

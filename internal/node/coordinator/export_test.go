@@ -1,0 +1,18 @@
+package coordinator
+
+import (
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
+)
+
+// Crowd has the node count some more requests as being served.
+func (c *Coordinator) Crowd(requests int64) { c.load.busy.Add(requests) }
+
+// FillWindow has the namespace of a name use up the window beside another one, until leave is called.
+func (c *Coordinator) FillWindow(name string) (leave func()) {
+	w, ns, ticket := c.cfg.Window, c.cfg.Fence.Topology().Namespace(name), new(fairshare.Ticket)
+	w.Note(&topology.Namespace{ID: ns.ID + 1})
+	w.Note(ns)
+	w.Enter(ticket, ns.ID, 1<<20, nil)
+	return func() { w.Leave(ticket) }
+}
