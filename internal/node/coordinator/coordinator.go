@@ -125,6 +125,8 @@ type Coordinator struct {
 	large   *fairqueue.Queue[uint32]
 	stats   *Stats
 	metrics *metrics
+	// crowdedAt is the ballot of a round that has found the node crowded.
+	crowdedAt atomic.Uint64
 }
 
 // New returns a coordinator. Close must be called.

@@ -168,7 +168,7 @@ func (h *partitionRegister) whileIdle() (prune *keyChange) {
 	if !h.open || mutant.On("heads-stay-open") {
 		return nil
 	}
-	pause := min(max(idleAfter, 4*r.took), maxIdleAfter)
+	pause := min(max(idleAfter, 4*r.known.took), maxIdleAfter)
 	for idleAt := time.Now().Add(pause); ; {
 		h.pollFlush()
 		waits, early := !r.c.queues.empty(r.at, &r.run), time.Now().Before(idleAt)

@@ -76,6 +76,27 @@ func TestChainedRounds(t *testing.T) {
 	})
 }
 
+func TestACrowdedNodeDoesNotChainAKeyAfterAPause(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		c.place(1, 2, 3)
+		c.publish()
+		n := c.nodes[0]
+		write := func(pause time.Duration, prepares int64, what string) {
+			t.Helper()
+			time.Sleep(pause)
+			n.mustAppend("key", "x")
+			n.wantPrepares(prepares, what)
+		}
+		write(0, 1, "the first write")
+		write(0, 1, "the second one")
+		write(time.Second, 0, "a write after a second")
+		n.coord.Crowd(64)
+		write(0, 0, "a write at once, in a crowd")
+		n.coord.Crowd(-64)
+		write(20*time.Millisecond, 1, "a write after a pause, between two bursts")
+	})
+}
+
 // Only node 1 accepts its chained round, whose version is above that of the decided record.
 func TestAnOrphanHidesNothing(t *testing.T) {
 	withChains(t, func(t *testing.T, c *cluster, key string) {

@@ -20,6 +20,8 @@ type knownRegister struct {
 	// epoch is that of the round. chainable is set unless a later one has failed: that may have left a record with the same base.
 	epoch     uint64
 	chainable bool
+	// took is how long the round has lasted.
+	took time.Duration
 	// unchained is how many more rounds are to have both phases, and contendedRounds how many let other nodes go first.
 	unchained, contendedRounds int
 	// rows are those of a partition. certificate and promise are as in rowReader.

@@ -24,9 +24,8 @@ type proposer struct {
 	// rounds counts those since changes were taken from an empty queue. refused counts the ones among them that lost against
 	// others, failed those that failed in another way.
 	rounds, refused, failed int
-	// began is when the last round did, and took how long the last one lasted that has succeeded.
+	// began is when the last round did.
 	began time.Time
-	took  time.Duration
 	// wrote is set if the last round has written something, and so has waited.
 	wrote bool
 	// filledBy is the last request that the last round has executed, if it has postponed others.

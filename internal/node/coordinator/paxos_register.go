@@ -1,7 +1,10 @@
 package coordinator
 
 import (
+	"time"
+
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -23,7 +26,7 @@ type register interface {
 
 // registerRound has the steps in which the rounds of registers differ, in the order of their calls.
 type registerRound interface {
-	// needsPrepare reports whether the round has to ask the replicas for something in any case.
+	// needsPrepare reports whether the round is not to be chained, even if it could be.
 	needsPrepare() bool
 	// propose applies the changes to what was found, and sets next and outcomes.
 	propose() error
@@ -52,7 +55,7 @@ func (keyRegister) isLocked() bool                       { return false }
 // keyRound is the round of a key by itself.
 type keyRound struct{ *paxosRound }
 
-func (keyRound) needsPrepare() bool { return false }
+func (o keyRound) needsPrepare() bool { return !o.isRecent(o.known.Ballot) }
 
 func (o keyRound) propose() (err error) {
 	f := &o.found
@@ -79,17 +82,38 @@ func (o keyRound) propose() (err error) {
 
 func (o keyRound) accept() error { return o.sendAccept() }
 
-// A node is crowded if it serves more than crowdedRequests. A key then has to be written again within crowdedRounds times the duration of a round.
-const crowdedRequests, crowdedRounds = 8, 32
+const (
+	// A node is crowded for crowdedTime after it has served more than crowdedRequests at once: requests come and end in bursts.
+	crowdedRequests, crowdedTime = 8, 100 * time.Millisecond
+	// A key then has to be written again within crowdedRounds times the duration of a round.
+	crowdedRounds = 16
+)
 
-// cache is true from the second write of a key on. Most keys are not written again soon. In a crowded node, another key would soon have
-// raised the promise that it shares, and the chained round would be in vain.
-func (o keyRound) cache() bool {
-	v, soon := o.found.Record.Version, maxBaseAge
-	if o.c.load.busy.Load() > crowdedRequests {
-		soon = min(soon, crowdedRounds*o.took)
+func (o keyRound) isCrowded() bool {
+	c := o.c
+	if c.since(hlc.Timestamp(c.crowdedAt.Load())) < crowdedTime/2 { // all processors share the word, so it is seldom written
+		return true
 	}
-	return o.prepare.namespace.OneRoundTrip && v.Incarnation == o.c.cfg.Self && o.c.since(v.Time) <= soon
+	if c.load.busy.Load() > crowdedRequests {
+		c.crowdedAt.Store(uint64(o.ballot().Time))
+	}
+	return c.since(hlc.Timestamp(c.crowdedAt.Load())) < crowdedTime
+}
+
+// isRecent reports whether a round should be chained to a write of some time. In a crowded node, another key soon raises the promise that
+// it shares. Besides, the rounds of other keys travel together, so an accept that comes one phase early needs frames and syncs of its own.
+func (o keyRound) isRecent(written hlc.Timestamp) bool {
+	soon := maxBaseAge
+	if o.isCrowded() {
+		soon = min(soon, crowdedRounds*o.known.took)
+	}
+	return o.c.since(written) <= soon
+}
+
+// cache is true from the second write of a key on. Most keys are not written again soon.
+func (o keyRound) cache() bool {
+	v := o.found.Record.Version
+	return o.prepare.namespace.OneRoundTrip && o.isRecent(v.Time) && v.Incarnation == o.c.cfg.Self
 }
 
 func (o keyRound) learn() error   { return o.sendToLearners() }

@@ -81,7 +81,7 @@ func (o *paxosRound) execute() error {
 	if err := o.decide(own, chained); err != nil {
 		return o.chainError(err)
 	}
-	o.took = time.Since(o.began)
+	o.known.took = time.Since(o.began)
 	o.remember(own)
 	if err := own.learn(); err != nil {
 		return err
