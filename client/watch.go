@@ -77,11 +77,11 @@ type Change struct {
 
 // watchConfig has the options that only watches use.
 type watchConfig struct {
-	token                           []byte
-	from, until                     time.Time
-	fromStart, inOrder, noList, raw bool
-	share, shares, maxDelivered     int
-	interrupted                     func(error)
+	token                                 []byte
+	from, until                           time.Time
+	fromStart, inOrder, noList, raw, peek bool
+	share, shares, maxDelivered           int
+	interrupted                           func(error)
 }
 
 // From makes a watch continue after the watermark that had a token. An empty token changes nothing. A token goes before
@@ -96,6 +96,11 @@ func FromStart() CallOption { return func(c *callConfig) { c.watch.fromStart = t
 
 // Until makes a watch end with the watermark of a time. Changes then come as with InOrder.
 func Until(t time.Time) CallOption { return func(c *callConfig) { c.watch.until = t } }
+
+// Peek is for a watch with Until, after the writers have stopped. It then ends at once instead of after 5 s, without a watermark. It delivers
+// each key that has had an acknowledged write, and perhaps others, as Stored and WithoutValue, in any order: read them to see what they are.
+// Nodes that cannot peek deliver the changes as usual.
+func Peek() CallOption { return func(c *callConfig) { c.watch.peek = true } }
 
 // InOrder makes a watch deliver every write, overwritten ones included, in the order of their times over all keys. Each comes
 // about 5 s after it was made.
@@ -127,8 +132,8 @@ const watchIdleTimeout = 10 * time.Second
 // It continues by itself when nodes fail or keys move. If the log no longer has the changes that it needs, it lists all
 // present records. Changes may come again after a list or a token, so skip a change if you have a greater version of its key.
 //
-// It uses the options Namespace, From, FromTime, FromStart, Until, InOrder, NoList, Share and Interrupted. Range.Limit
-// must be 0. It ends without an error only with Until, once a watermark has reached that time. Errors match ErrFeedOff,
+// It uses the options Namespace, From, FromTime, FromStart, Until, Peek, InOrder, NoList, Share and Interrupted. Range.Limit
+// must be 0. It ends without an error only with Until, once a watermark has reached that time or a peek is complete. Errors match ErrFeedOff,
 // ErrTokenTooOld, ErrNamespaceNotFound, ErrInvalidArgument, ErrNotAllowed, ErrClosed or the error of ctx.
 func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
@@ -224,7 +229,7 @@ func endsWatch(e *kverror.Error) bool {
 func (w *watch) request() *kvv1.WatchRequest {
 	r := &kvv1.WatchRequest{
 		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.raw, Labels: true,
-		Share: uint32(w.share), Shares: uint32(w.shares), InOrder: w.inOrder, NoList: w.noList, Epoch: w.client.view.Load().topology.Epoch,
+		Share: uint32(w.share), Shares: uint32(w.shares), InOrder: w.inOrder, NoList: w.noList, Peek: w.peek, Epoch: w.client.view.Load().topology.Epoch,
 	}
 	switch {
 	case w.listing: // the caller has a part of a list, and waits for its end
@@ -273,7 +278,7 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 			return true, errWatchEnded
 		}
 		// While the cluster's time is ahead of the clocks, two of their milliseconds can be the same time.
-		whole = request.UntilMs != 0 && resp.GetWatermark() != nil && resp.GetWatermark().GetTimeMs()+1 >= request.UntilMs
+		whole = resp.GetPeeked() || request.UntilMs != 0 && resp.GetWatermark() != nil && resp.GetWatermark().GetTimeMs()+1 >= request.UntilMs
 		silent.Reset(watchIdleTimeout)
 	}
 	switch {
@@ -295,7 +300,7 @@ func (w *watch) holdBack(resp *kvv1.WatchResponse, held []*kvv1.Change) []*kvv1.
 	}
 	changes := append(held, resp.GetChanges()...)
 	n := len(changes)
-	for resp.GetWatermark() == nil && n > 0 && changes[n-1].GetTimestamp() == changes[len(changes)-1].GetTimestamp() {
+	for resp.GetWatermark() == nil && !resp.GetPeeked() && n > 0 && changes[n-1].GetTimestamp() == changes[len(changes)-1].GetTimestamp() {
 		n--
 	}
 	if resp.Changes = changes[:n]; n == 0 {

@@ -75,7 +75,12 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 	}
 	defer leave()
 	defer w.detach()
-	for err = w.begin(ctx); ; {
+	if err = w.begin(ctx); err == nil && r.GetPeek() {
+		if complete, err := w.peek(ctx); complete || err != nil {
+			return err
+		}
+	}
+	for {
 		if err == nil {
 			err = w.follow(ctx)
 		}
@@ -131,6 +136,8 @@ func (w *watch) check(ctx context.Context) error {
 	switch token, timed := len(r.GetToken()) > 0, r.GetFromMs() != 0; {
 	case token && timed || r.GetFromStart() && (token || timed):
 		return badField("token", "a watch begins at a token, at a time or with all records, and not at several of these")
+	case r.GetPeek() && (r.GetUntilMs() == 0 || !token && !timed):
+		return badField("peek", "a peek needs until_ms, and a token or a time at which it begins")
 	case r.GetShare() >= max(1, r.GetShares()):
 		return badField("share", "there is no share %d of %d: the first has number 0", r.GetShare(), r.GetShares())
 	case timed && r.GetUntilMs() != 0 && r.GetUntilMs() < r.GetFromMs():

@@ -51,7 +51,11 @@ type WatchRequest struct {
 	// As in GetRequest.
 	Raw bool `protobuf:"varint,15,opt,name=raw,proto3" json:"raw,omitempty"`
 	// As in ScanRequest.
-	Labels        bool `protobuf:"varint,20,opt,name=labels,proto3" json:"labels,omitempty"`
+	Labels bool `protobuf:"varint,20,opt,name=labels,proto3" json:"labels,omitempty"`
+	// With until_ms: do not wait for the watermark, but name the keys that the logs have now, without
+	// values, versions or order. That includes the key of each write that was acknowledged before the
+	// call, and may include keys that have not changed. A node that cannot do so ignores the field.
+	Peek          bool `protobuf:"varint,21,opt,name=peek,proto3" json:"peek,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -194,6 +198,13 @@ func (x *WatchRequest) GetRaw() bool {
 func (x *WatchRequest) GetLabels() bool {
 	if x != nil {
 		return x.Labels
+	}
+	return false
+}
+
+func (x *WatchRequest) GetPeek() bool {
+	if x != nil {
+		return x.Peek
 	}
 	return false
 }
@@ -411,8 +422,10 @@ type WatchResponse struct {
 	// The list is complete. Keys that it has not named do not exist. But if the watermark of this
 	// response is stalled, the list is that of the reachable replicas only. Watermarks then have the
 	// time 0, until the others are back and a complete list has followed.
-	Listed        bool       `protobuf:"varint,3,opt,name=listed,proto3" json:"listed,omitempty"`
-	Watermark     *Watermark `protobuf:"bytes,4,opt,name=watermark,proto3" json:"watermark,omitempty"`
+	Listed    bool       `protobuf:"varint,3,opt,name=listed,proto3" json:"listed,omitempty"`
+	Watermark *Watermark `protobuf:"bytes,4,opt,name=watermark,proto3" json:"watermark,omitempty"`
+	// All keys of a peek have been named, and the stream ends.
+	Peeked        bool `protobuf:"varint,5,opt,name=peeked,proto3" json:"peeked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -473,6 +486,13 @@ func (x *WatchResponse) GetWatermark() *Watermark {
 		return x.Watermark
 	}
 	return nil
+}
+
+func (x *WatchResponse) GetPeeked() bool {
+	if x != nil {
+		return x.Peeked
+	}
+	return false
 }
 
 type ListWatchesRequest struct {
@@ -663,7 +683,7 @@ var File_kvasir_kv_v1_feed_proto protoreflect.FileDescriptor
 
 const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\n" +
-	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\x94\x03\n" +
+	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xa8\x03\n" +
 	"\fWatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -682,7 +702,8 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\tkeys_only\x18\r \x01(\bR\bkeysOnly\x12\x14\n" +
 	"\x05epoch\x18\x0e \x01(\x06R\x05epoch\x12\x10\n" +
 	"\x03raw\x18\x0f \x01(\bR\x03raw\x12\x16\n" +
-	"\x06labels\x18\x14 \x01(\bR\x06labels\"\xa3\x02\n" +
+	"\x06labels\x18\x14 \x01(\bR\x06labels\x12\x12\n" +
+	"\x04peek\x18\x15 \x01(\bR\x04peek\"\xa3\x02\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x14\n" +
@@ -699,12 +720,13 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\ttimestamp\x18\x02 \x01(\x06R\ttimestamp\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\x12\x18\n" +
 	"\astalled\x18\x04 \x01(\tR\astalled\x12\x10\n" +
-	"\x03now\x18\x05 \x01(\x06R\x03now\"\xa8\x01\n" +
+	"\x03now\x18\x05 \x01(\x06R\x03now\"\xc0\x01\n" +
 	"\rWatchResponse\x12\x18\n" +
 	"\alisting\x18\x01 \x01(\bR\alisting\x12.\n" +
 	"\achanges\x18\x02 \x03(\v2\x14.kvasir.kv.v1.ChangeR\achanges\x12\x16\n" +
 	"\x06listed\x18\x03 \x01(\bR\x06listed\x125\n" +
-	"\twatermark\x18\x04 \x01(\v2\x17.kvasir.kv.v1.WatermarkR\twatermark\"\x14\n" +
+	"\twatermark\x18\x04 \x01(\v2\x17.kvasir.kv.v1.WatermarkR\twatermark\x12\x16\n" +
+	"\x06peeked\x18\x05 \x01(\bR\x06peeked\"\x14\n" +
 	"\x12ListWatchesRequest\"J\n" +
 	"\x13ListWatchesResponse\x123\n" +
 	"\awatches\x18\x01 \x03(\v2\x19.kvasir.kv.v1.WatchStatusR\awatches\"\xfd\x01\n" +
