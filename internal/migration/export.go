@@ -38,33 +38,49 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 	defer fail(nil)
 	watermarks := make(chan time.Time, 1)
 	watching.Go(func() { fail(m.watch(ctx, n, watermarks)) })
-	reaches := func(at time.Time) error {
-		for {
-			select {
-			case mark := <-watermarks:
-				if !mark.Before(at) {
-					return nil
-				}
-			case <-ctx.Done():
-				return context.Cause(ctx)
-			}
-		}
+	var mark time.Time
+	select {
+	case mark = <-watermarks: // the watch has begun
+	case <-ctx.Done():
+		return m.end(), context.Cause(ctx)
 	}
-	err := reaches(time.Time{}) // the watch has begun
+	m.lose()
+	err := m.follow(ctx)
 	if err == nil {
-		m.lose()
-		err = m.follow(ctx)
-	}
-	if quietAt := time.Now(); err == nil { // a change may still be on its way from a replica
-		m.Show(Status{Phase: Confirming})
-		if err = reaches(quietAt.Add(-quietTime)); err == nil && !m.quietFor(time.Since(quietAt)) {
-			err = ErrStillWritten
+		select {
+		case mark = <-watermarks:
+		default:
 		}
+		err = m.confirm(ctx, n, mark)
 	}
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
 	return m.end(), err
+}
+
+// confirm copies the keys that have changed after a watermark once more, since a change may still be on its way from a replica.
+func (m *mirror) confirm(ctx context.Context, n Namespace, mark time.Time) error {
+	m.Show(Status{Phase: Confirming})
+	quietAt := time.Now()
+	until := quietAt
+	if until.Before(mark) { // by the clocks of the nodes
+		until = mark
+	}
+	options := []client.CallOption{client.Namespace(n.Name), client.NoList(), client.FromTime(mark), client.Until(until), client.Peek()}
+	for change, err := range n.Client.Watch(ctx, client.Range{KeysOnly: true}, options...) {
+		if err != nil {
+			return err
+		}
+		if change.Kind != client.Watermark && isUsers(change.Key) && m.redis.has(string(change.Key)) {
+			m.changed(string(change.Key), change.Time.After(quietAt.Add(-quietTime/2)))
+		}
+	}
+	err := m.catchUp(ctx)
+	if err == nil && !m.quietFor(time.Since(quietAt)) {
+		return ErrStillWritten
+	}
+	return err
 }
 
 // watch reports the changes of a namespace, and keeps its latest watermark in a channel.

@@ -82,7 +82,7 @@ kvctl report).
 
 With an address as in kvctl import, the keys are written into that Redis, with their databases,
 types and expiries. --follow keeps it equal to the namespace: to switch, stop the writers and press
-Ctrl-C. Each change copies its whole key, and the end takes about five seconds.`,
+Ctrl-C. Each change copies its whole key.`,
 		Example: `  kvctl export > people.csv
   kvctl export --format tsv --key-column 1 > packages.tsv
   kvctl export --format csv --header key,value > records.csv
