@@ -111,12 +111,18 @@ func (c *congestionControl) adjust(delay time.Duration) {
 	capacity, pause, peak := c.capacity.Load(), c.pause.Load(), c.queue.TakePeak()
 	switch {
 	case capacity == minCapacity && delay > pauseDelay:
-		c.pause.Store(min(pause+2*pauseStep, maxPause))
+		c.setPause(min(pause+2*pauseStep, maxPause))
 	case pause > 0:
-		c.pause.Store(pause - pauseStep)
+		c.setPause(pause - pauseStep)
 	default:
 		c.resize(nextCapacity(capacity, peak, delay))
 	}
+}
+
+// setPause also takes that share of the capacity away, since small requests do not pause.
+func (c *congestionControl) setPause(percent int64) {
+	c.pause.Store(percent)
+	c.queue.SetCapacity(max(minCapacity*100/(100+percent), floor))
 }
 
 // observe returns the queueing delay of a period if the sample ends one.
