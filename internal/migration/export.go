@@ -36,11 +36,11 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer fail(nil)
-	watermarks := make(chan time.Time, 1)
+	watermarks := make(chan []byte, 1)
 	watching.Go(func() { fail(m.watch(ctx, n, watermarks)) })
-	var mark time.Time
+	var token []byte
 	select {
-	case mark = <-watermarks: // the watch has begun
+	case token = <-watermarks: // the watch has begun
 	case <-ctx.Done():
 		return m.end(), context.Cause(ctx)
 	}
@@ -48,10 +48,10 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 	err := m.follow(ctx)
 	if err == nil {
 		select {
-		case mark = <-watermarks:
+		case token = <-watermarks:
 		default:
 		}
-		err = m.confirm(ctx, n, mark)
+		err = m.confirm(ctx, n, token)
 	}
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
@@ -60,14 +60,10 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 }
 
 // confirm copies the keys that have changed after a watermark once more, since a change may still be on its way from a replica.
-func (m *mirror) confirm(ctx context.Context, n Namespace, mark time.Time) error {
+func (m *mirror) confirm(ctx context.Context, n Namespace, token []byte) error {
 	m.Show(Status{Phase: Confirming})
 	quietAt := time.Now()
-	until := quietAt
-	if until.Before(mark) { // by the clocks of the nodes
-		until = mark
-	}
-	options := []client.CallOption{client.Namespace(n.Name), client.NoList(), client.FromTime(mark), client.Until(until), client.Peek()}
+	options := []client.CallOption{client.Namespace(n.Name), client.NoList(), client.From(token), client.Until(quietAt), client.Peek()}
 	for change, err := range n.Client.Watch(ctx, client.Range{KeysOnly: true}, options...) {
 		if err != nil {
 			return err
@@ -83,8 +79,8 @@ func (m *mirror) confirm(ctx context.Context, n Namespace, mark time.Time) error
 	return err
 }
 
-// watch reports the changes of a namespace, and keeps its latest watermark in a channel.
-func (m *mirror) watch(ctx context.Context, n Namespace, watermarks chan time.Time) error {
+// watch reports the changes of a namespace, and keeps the token of its latest watermark in a channel.
+func (m *mirror) watch(ctx context.Context, n Namespace, watermarks chan []byte) error {
 	for begun := false; ; chans.Await(ctx, time.After(retryPause)) {
 		missed := begun
 		for change, err := range n.Client.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(n.Name), client.NoList()) {
@@ -101,7 +97,7 @@ func (m *mirror) watch(ctx context.Context, n Namespace, watermarks chan time.Ti
 				case <-watermarks:
 				default:
 				}
-				watermarks <- change.Time
+				watermarks <- change.Token
 			case isUsers(change.Key) && m.redis.has(string(change.Key)):
 				m.changed(string(change.Key), true)
 			}

@@ -24,7 +24,7 @@ func (w *watch) peek(ctx context.Context) (complete bool, _ error) {
 	until := w.now() + hlc.At(maxFuture.Milliseconds())
 	for after := w.watermark; after < until; {
 		op := &replicav1.Changes{Start: w.keys.start, End: w.keys.end, After: uint64(after), Until: uint64(until), KeysOnly: true}
-		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, w.keys.vnodes(r.topology, r.namespace)), op, w.watermark, r.isCover)
+		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, w.keys.vnodes(r.topology, r.namespace)), op, max(w.watermark, w.baseline), r.isCover)
 		if err != nil {
 			return false, nil
 		}

@@ -59,6 +59,18 @@ func TestAPeekWithoutACoverWaitsForTheWatermark(t *testing.T) {
 	})
 }
 
+// The first watermarks are before the beginning of the logs.
+func TestAPeekAtAFeedThatHasJustBegun(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		token := c.watch(&kvv1.WatchRequest{}).stop()
+		c.put("new", "1")
+		s := c.watch(&kvv1.WatchRequest{Token: token, UntilMs: uint64(time.Now().UnixMilli()), Peek: true})
+		if s.want(0, "new=?"); !chans.IsClosed(s.ended) || s.err != nil {
+			c.Errorf("the peek has not ended well: %v", s.err)
+		}
+	})
+}
+
 func TestAPeekOfManyPages(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
 		const keys = 1500
