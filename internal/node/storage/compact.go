@@ -94,6 +94,7 @@ func (e *engine) compact(ctx context.Context, lower, upper []byte) error {
 	}
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+	defer e.hurry()()
 	e.stopCompact.Store(&stop)
 	if err := e.commit(func() error { return e.db.Compact(ctx, lower, upper, false) }); err != nil {
 		return cmp.Or(context.Cause(ctx), err)

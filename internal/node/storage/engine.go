@@ -49,6 +49,7 @@ type engine struct {
 	// compacting is held while the store has a range compacted; stopCompact ends that.
 	compacting  chanMutex
 	stopCompact atomic.Pointer[context.CancelCauseFunc]
+	awaited     waiters
 
 	// inflight holds the commits that are visible and not yet on disk, with when their
 	// sync began, or zero.

@@ -87,6 +87,7 @@ func (r *BitRot) excise(ctx context.Context, q *Quarantine) error {
 	if err := r.logs.skipLostRows(q); err != nil {
 		return err
 	}
+	defer r.hurry()()
 	off := r.latches.suspend(keyRange{string(q.lower), string(q.upper)})
 	err := r.commit(func() error { return r.db.Excise(ctx, pebble.KeyRange{Start: q.lower, End: q.upper}) })
 	off.resume()
@@ -211,6 +212,7 @@ func (r *BitRot) rewriteRemnants(ctx context.Context, before map[string]bool) er
 
 // flush writes the memtables to tables. It does not wait for that once the store is given up: a flush that has met damage never ends.
 func (r *BitRot) flush(ctx context.Context) error {
+	defer r.hurry()()
 	flushed, err := r.db.AsyncFlush()
 	if err != nil {
 		return err

@@ -124,6 +124,7 @@ func (i *Ingest) ingest(ctx context.Context) error {
 	s.latches.raise(i.newest)
 	// No version may be cached as exact that was found without the file's records.
 	defer s.latches.suspend(rangeOf(i.place)).resumeKeys(slices.Values(i.keys))
+	defer s.hurry()()
 	if err := s.commit(func() error { return s.db.Ingest(ctx, []string{i.path}) }); err != nil {
 		return err
 	}

@@ -158,11 +158,11 @@ func advance(next *time.Time, now time.Time, bytes int, rate float64) time.Durat
 	return wait
 }
 
-// demand returns the size of all writes, and whether compactions or flushes are behind.
-func (p *pacer) demand() (bytes uint64, behind bool) {
+// demand returns the size of all writes.
+func (p *pacer) demand() (bytes uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.mu.total, p.mu.behind
+	return p.mu.total
 }
 
 // Pace returns how long a writer has to wait because compactions are behind: a second at most. It is to be called before Apply, with the
@@ -180,11 +180,20 @@ func (d *Disk) Paced() time.Duration {
 
 // watchShape follows the shape and size of the tree until the store is closed. Pebble's events cannot do that: they hold the lock that Metrics needs.
 func (d *Disk) watchShape() {
-	for {
+	for awaited := false; ; {
 		m := d.db.Metrics()
 		tables := m.Total()
 		d.adaptColdReads(int(tables.TablesCount)+int(m.BlobFiles.LiveCount), uint64(tables.TablesSize)+m.BlobFiles.LiveSize, d.options.MaxOpenFiles)
-		d.pacer.observe(shapeOf(m, d.cfg.MemTableBytes), d.cfg.MemTableBytes, time.Now())
+		shape := shapeOf(m, d.cfg.MemTableBytes)
+		d.pacer.observe(shape, d.cfg.MemTableBytes, time.Now())
+		switch _, behind := shape.headroom(); { // writers that are paced wait for flushes and compactions
+		case behind && !awaited:
+			awaited = true
+			d.awaited.add(1)
+		case awaited && !behind:
+			awaited = false
+			d.awaited.add(-1)
+		}
 		select {
 		case <-d.closing.Done():
 			return

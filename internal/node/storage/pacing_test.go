@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // pacedLoad simulates a writer that could write 1 GiB a second, and compactions that empty level 0 at a far lower rate. After each, the
@@ -112,38 +113,56 @@ func TestPacerCountsRowsAndHints(t *testing.T) {
 		"with a row": {logged, nil, 2},
 		"with hints": {plain, []Hint{{Target: 2, Seq: 1, Write: plain}, {Target: 3, Seq: 2, Write: plain}}, 3},
 	} {
-		before, _ := s.Disk.pacer.demand()
+		before := s.Disk.pacer.demand()
 		s.Disk.Pace(1, 1, len(c.write.Key)+len(c.write.Record))
 		commit, err := s.Apply([]Write{c.write}, c.hints)
 		noError(t, err)
 		noError(t, commit.Wait())
-		if after, _ := s.Disk.pacer.demand(); (after-before)/valueBytes != c.values {
+		if after := s.Disk.pacer.demand(); (after-before)/valueBytes != c.values {
 			t.Errorf("%s: the pacer has counted %d bytes, want %d values of %d", name, after-before, c.values, valueBytes)
 		}
 	}
 }
 
-func TestCompactionsRestOnlyForReaders(t *testing.T) {
+func TestOutputRestsOnlyForReaders(t *testing.T) {
 	const seconds = 10 // at the least rate
+	rate := outputRate{least: 16 << 20, perByte: 4}
 	for name, c := range map[string]struct {
-		each compactionDemand // of a step
-		want time.Duration
+		reads, writeRate uint64
+		urgent           bool
+		want             time.Duration
 	}{
-		"nobody reads":            {compactionDemand{}, 0},
-		"gets after a load":       {compactionDemand{reads: 1}, seconds * time.Second},
-		"writers need them":       {compactionDemand{reads: 1, writtenBytes: outputBufferBytes / 20}, 0},
-		"somebody waits for them": {compactionDemand{reads: 1, urgent: true}, 0},
+		"nobody reads":          {},
+		"gets after a load":     {reads: 1, want: seconds * time.Second},
+		"writers need more":     {reads: 1, writeRate: 4 << 20, want: seconds * time.Second / 2},
+		"somebody waits for it": {reads: 1, urgent: true},
 	} {
-		var p compactionPacer
-		var rested time.Duration
-		began, d := time.Now(), c.each
-		for range (compactionBurst + seconds*leastCompactionRate) / outputBufferBytes {
-			d.reads, d.writtenBytes = d.reads+c.each.reads, d.writtenBytes+c.each.writtenBytes
-			rested += p.rest(outputBufferBytes, d, began.Add(rested))
+		var p outputPacer
+		var rested, longest time.Duration
+		began, d := time.Now(), outputDemand{urgent: c.urgent}
+		for range seconds * int(rate.least) / outputBufferBytes {
+			d.reads, d.writtenBytes = d.reads+c.reads, uint64(float64(c.writeRate)*rested.Seconds())
+			rest := p.rest(outputBufferBytes, rate, d, began.Add(rested))
+			rested, longest = rested+rest, max(longest, rest)
+			if rested == 0 && c.want > 0 && d.reads > 1 {
+				t.Fatalf("%s: it begins with a burst", name)
+			}
 		}
-		if (rested - c.want).Abs() > leastRest {
-			t.Errorf("%s: they rest for %s, want %s", name, rested, c.want)
+		if (rested-c.want).Abs() > demandPeriod || longest > 10*time.Millisecond {
+			t.Errorf("%s: it rests for %s, and up to %s at once; want %s in short pauses", name, rested, longest, c.want)
 		}
+	}
+}
+
+func TestAWaiterEndsARest(t *testing.T) {
+	var e engine
+	resting := e.awaited.signal()
+	first, second := e.hurry(), e.hurry()
+	if first(); !chans.IsClosed(resting) || !chans.IsClosed(e.awaited.signal()) {
+		t.Error("a flush rests while somebody waits")
+	}
+	if second(); chans.IsClosed(e.awaited.signal()) {
+		t.Error("it stays urgent")
 	}
 }
 

@@ -97,8 +97,14 @@ func (s *Store) pebbleOptions() *pebble.Options {
 					s.Disk.compactionStarved.Store(false)
 				}
 			},
-			WriteStallBegin: func(pebble.WriteStallBeginInfo) { s.stalls.begin(time.Now()) },
-			WriteStallEnd:   func() { s.stalls.end(time.Now()) },
+			WriteStallBegin: func(pebble.WriteStallBeginInfo) {
+				s.awaited.add(1)
+				s.stalls.begin(time.Now())
+			},
+			WriteStallEnd: func() {
+				s.awaited.add(-1)
+				s.stalls.end(time.Now())
+			},
 		},
 		MaxOpenFiles:                openTables(openFileLimit()),
 		MemTableStopWritesThreshold: stopWritesMemTables,

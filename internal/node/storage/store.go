@@ -117,8 +117,8 @@ type Store struct {
 	BitRot      BitRot
 	Quarantines Quarantines
 
-	latches         *latches
-	compactionPacer compactionPacer
+	latches                     *latches
+	flushPacer, compactionPacer outputPacer
 	// longWrites counts writes to keys that are too long to be cached.
 	longWrites atomic.Uint64
 	// reads counts those of one key.

@@ -34,8 +34,11 @@ func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	if err != nil {
 		return nil, err
 	}
-	if category == compactions {
-		f = pacedFile{f, t.store}
+	switch category {
+	case flushes:
+		f = pacedFile{f, t.store, &t.store.flushPacer, flushRate}
+	case compactions:
+		f = pacedFile{f, t.store, &t.store.compactionPacer, compactionRate}
 	}
 	buffered := &bufferedFile{File: f, buffer: bufio.NewWriterSize(f, outputBufferBytes), close: sync.OnceValue(f.Close), task: t.store.cfg.Background.Begin()}
 	if f = buffered; category != flushes {
