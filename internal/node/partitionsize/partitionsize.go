@@ -137,10 +137,13 @@ func (m *Monitor) Measure(ctx context.Context) (err error) {
 	var places []storage.Place
 	t, held := m.cfg.Topology(), map[storage.Place]bool{}
 	if t.HasPartitions() {
-		places, err = m.cfg.Store.Held()
+		places, err = m.cfg.Store.HeldBy(func(id uint32) bool {
+			ns := t.NamespaceByID(id)
+			return ns != nil && ns.Partition.Groups()
+		})
 	}
 	for _, p := range places {
-		if ns := t.NamespaceByID(p.Namespace); ns != nil && ns.Partition.Groups() && t.Holds(m.cfg.Self, p.Vnode, ns) && ctx.Err() == nil {
+		if ns := t.NamespaceByID(p.Namespace); t.Holds(m.cfg.Self, p.Vnode, ns) && ctx.Err() == nil {
 			began := time.Now()
 			held[p], err = true, cmp.Or(m.measure(ctx, p, ns.Partition), err)
 			chans.Await(ctx, time.After(restFactor*time.Since(began)))

@@ -34,6 +34,19 @@ func (s *Store) Held() ([]Place, error) {
 	return places, err
 }
 
+// HeldBy is Held for some namespaces. Each other one costs a single seek.
+func (s *Store) HeldBy(wanted func(namespace uint32) bool) (places []Place, err error) {
+	err = s.seekPlaces(kindRecord, Place{}, func(p Place) (next []byte) {
+		if !wanted(p.Namespace) {
+			_, next = namespaceRange(kindRecord, p.Namespace)
+			return next
+		}
+		places = append(places, p)
+		return successor(placeKey(kindRecord, p))
+	})
+	return places, err
+}
+
 // HeldFrom returns places that have records, dead ones included, in order, and whether there may
 // be more. It costs a seek or two for each, however many records or empty namespaces there are.
 func (s *Store) HeldFrom(l Listing) (places []Place, more bool, err error) {
@@ -73,7 +86,9 @@ func (e *engine) seekPlaces(kind byte, from Place, visit func(Place) (next []byt
 		return readError(err)
 	}
 	defer it.Close()
-	for valid := it.First(); valid; {
+	task := e.cfg.Background.Begin()
+	defer task.End()
+	for valid := it.First(); valid; task.Step(upperBlockBytes) { // a seek reads a block of each level
 		p, err := decodePlace(it.Key())
 		if err != nil {
 			return err

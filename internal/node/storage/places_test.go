@@ -53,3 +53,20 @@ func TestUse(t *testing.T) {
 		t.Errorf("another vnode: %+v", u)
 	}
 }
+
+func TestHeldBySkipsOtherNamespaces(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	for namespace := range uint32(3) {
+		for vnode := range uint32(50) {
+			w := treeWrite("key", 7, 1)
+			w.Namespace, w.Vnode = namespace+1, vnode
+			applyAll(t, s, w)
+		}
+	}
+	seeks := 0
+	places, err := s.HeldBy(func(namespace uint32) bool { seeks++; return namespace == 2 })
+	if err != nil || len(places) != 50 || places[0] != (Place{2, 0}) || places[49] != (Place{2, 49}) || seeks != 52 {
+		t.Errorf("after %d seeks: %v, %v", seeks, places, err)
+	}
+}

@@ -89,10 +89,13 @@ func (s *Sweeper) pass(ctx context.Context) error {
 	if !t.HasPartitions() {
 		return nil
 	}
-	places, err := s.cfg.Store.Held()
+	places, err := s.cfg.Store.HeldBy(func(id uint32) bool {
+		ns := t.NamespaceByID(id)
+		return ns != nil && ns.HasHeads()
+	})
 	for _, p := range places {
 		ns := t.NamespaceByID(p.Namespace)
-		if ns == nil || !ns.HasHeads() || !t.Holds(s.cfg.Self, p.Vnode, ns) {
+		if !t.Holds(s.cfg.Self, p.Vnode, ns) {
 			continue
 		}
 		if err = cmp.Or(s.resumeLocks(ctx, ns, p), err); (ns.Writable() || mutant.On("copy-swept")) && !backup.Unfinished(ns.Name) { // a restore may store pages before their owners
