@@ -90,34 +90,45 @@ func decodeResume(b []byte) (last []byte, returned uint64, err error) {
 	return slices.Clone(b[1+n:]), returned, nil
 }
 
-// A scan by vnodes reads one group of them after the other. Its resume token is the number of the group, and the token within that.
+// A scan by vnodes reads one group of them after the other. Its resume token is the group, and the token within that.
 const (
-	groupVnodes      = 16
+	maxGroupVnodes   = 16
 	groupPageRecords = 256
 	groupPageBytes   = 128 << 10
 )
 
+// vnodeGroup is some consecutive vnodes of a scan. Groups shrink while each needs several pages, and grow otherwise. So a large namespace is
+// soon read in the order of the stores, and a copy is written in it: Pebble can then move many tables down without rewriting them.
+type vnodeGroup struct{ first, width int }
+
+func (g vnodeGroup) token() []byte {
+	return append(binary.BigEndian.AppendUint16(nil, uint16(g.first)), byte(g.width))
+}
+
 // splitGroup returns the group of a scan by vnodes, and the request within that.
-func splitGroup(r *kvv1.ScanRequest) (int, *kvv1.ScanRequest) {
-	if !r.GetByVnodes() || len(r.GetResumeToken()) < 2 {
-		return 0, r
+func splitGroup(r *kvv1.ScanRequest) (vnodeGroup, *kvv1.ScanRequest) {
+	token := r.GetResumeToken()
+	if !r.GetByVnodes() || len(token) < 3 {
+		return vnodeGroup{width: maxGroupVnodes}, r
 	}
-	group, within := binary.BigEndian.Uint16(r.GetResumeToken()), proto.CloneOf(r)
-	within.ResumeToken = within.ResumeToken[2:]
-	return int(group), within
+	within := proto.CloneOf(r)
+	within.ResumeToken = token[3:]
+	return vnodeGroup{int(binary.BigEndian.Uint16(token)), max(int(token[2]), 1)}, within
 }
 
 // keepToGroup narrows a scan. The result completes the token of its page.
-func (s *scan) keepToGroup(group int) (complete func()) {
-	first := min(group*groupVnodes, len(s.vnodes))
-	last := first+groupVnodes >= len(s.vnodes)
-	s.vnodes, s.room, s.roomBytes = s.vnodes[first:min(first+groupVnodes, len(s.vnodes))], min(s.room, groupPageRecords), groupPageBytes
+func (s *scan) keepToGroup(g vnodeGroup) (complete func()) {
+	all, next := len(s.vnodes), vnodeGroup{g.first + g.width, min(2*g.width, maxGroupVnodes)}
+	if len(s.req.GetResumeToken()) > 0 {
+		next.width = max(g.width/2, 1)
+	}
+	s.vnodes, s.room, s.roomBytes = s.vnodes[min(g.first, all):min(next.first, all)], min(s.room, groupPageRecords), groupPageBytes
 	s.done = s.done || len(s.vnodes) == 0
 	return func() {
 		if token := s.page.ResumeToken; len(token) > 0 {
-			s.page.ResumeToken = append(binary.BigEndian.AppendUint16(nil, uint16(group)), token...)
-		} else if !last {
-			s.page.ResumeToken = binary.BigEndian.AppendUint16(nil, uint16(group+1))
+			s.page.ResumeToken = append(g.token(), token...)
+		} else if next.first < all {
+			s.page.ResumeToken = next.token()
 		}
 	}
 }

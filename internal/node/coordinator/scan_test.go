@@ -114,6 +114,34 @@ func TestPagesGrow(t *testing.T) {
 
 // Records beyond the end are not read: one page is enough if the records before the end do not fill it, and
 // nodes are asked for nothing beyond.
+// A scan by vnodes has every key once, whether its groups grow or shrink. That of a large namespace is in the order of the vnodes.
+func TestScanByVnodes(t *testing.T) {
+	for _, size := range []struct{ keys, valueBytes int }{{0, 0}, {50, 1}, {100, 5000}, {200, 20_000}} {
+		run(t, 3, nil, func(t *testing.T, c *cluster) {
+			var want []string
+			for i := range size.keys {
+				want = append(want, fmt.Sprintf("%04d", i))
+				c.nodes[0].mustPut(want[i], strings.Repeat("v", size.valueBytes), "all")
+			}
+			if got, pages := c.nodes[1].scanAll(&kvv1.ScanRequest{ByVnodes: true}); len(got) != size.keys || size.keys <= 50 && pages > 1 {
+				t.Errorf("%+v: %d keys in %d pages", size, len(got), pages)
+			}
+			got, pages := c.nodes[1].scanAll(&kvv1.ScanRequest{ByVnodes: true, ResumeToken: []byte{0, 0, 1}}) // from a group of one
+			top := c.state.Topology
+			vnodeOf := func(key string) int { return int(top.VnodeOf(top.Namespace(topology.DefaultNamespace), []byte(key))) }
+			if size.keys == 200 && !slices.IsSortedFunc(got, func(a, b string) int { return vnodeOf(a) - vnodeOf(b) }) {
+				t.Errorf("%+v: the vnodes are mixed", size)
+			}
+			if size.keys <= 50 && pages > vnodes/2 {
+				t.Errorf("%+v: %d pages for %d vnodes", size, pages, vnodes)
+			}
+			if slices.Sort(got); !slices.Equal(got, want) {
+				t.Errorf("%+v: %d keys", size, len(got))
+			}
+		})
+	}
+}
+
 func TestScanStopsAtTheEnd(t *testing.T) {
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		for i := range 2000 {
