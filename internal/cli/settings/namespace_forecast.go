@@ -195,7 +195,7 @@ func (f *forecast) samples() bool { return f.old.HasHeads() && f.wanted.Partitio
 
 // times returns how long the conversion takes on an idle cluster, and on a busy one. The factors were measured against a scan.
 func (f *forecast) times() (idle, busy time.Duration) {
-	const switchTime, writeFactor, roundTime, restFactor = 8 * time.Second, 4, 200 * time.Microsecond, 5
+	const switchTime, writeFactor, roundTime, restFactor = 8 * time.Second, 4, 200 * time.Microsecond, 9
 	work := writeFactor * f.scanTook
 	if f.wanted.Conditional && !f.wanted.HasHeads() {
 		work += time.Duration(f.records) * roundTime

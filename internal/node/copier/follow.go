@@ -241,8 +241,9 @@ type pace struct {
 }
 
 const (
-	// restFactor is how many times as long as it has worked a scan rests while there are clients.
-	restFactor = 3
+	// restFactor is how many times as long as it has worked a scan rests while there are clients. What it writes is compacted
+	// later, which takes about as long again.
+	restFactor = 7
 	maxRest    = 2 * time.Second
 	// fewReads are those that a page causes itself.
 	fewReads = 16
