@@ -277,15 +277,18 @@ func (t *Tree) setRoot(n node, g growth) {
 func (t *Tree) Range(from, to int, reverse bool) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		if reverse {
-			t.walk(t.root().node, t.Len-to, t.Len-from, true, yield)
+			t.walk(t.root().node, t.Len, t.Len-to, t.Len-from, true, yield)
 		} else {
-			t.walk(t.root().node, from, to, false, yield)
+			t.walk(t.root().node, t.Len, from, to, false, yield)
 		}
 	}
 }
 
-// walk is Range below a node. It counts ranks from the end at which it begins.
-func (t *Tree) walk(n node, from, to int, reverse bool, yield func(key, value []byte) bool) (more bool) {
+// walk is Range below a node that stands for count entries. It counts ranks from the end at which it begins.
+func (t *Tree) walk(n node, count, from, to int, reverse bool, yield func(key, value []byte) bool) (more bool) {
+	if n.count() != count { // entries would be left out in silence
+		panic(ErrDamaged)
+	}
 	offsets := n.offsets()
 	if reverse {
 		slices.Reverse(offsets)
@@ -297,7 +300,7 @@ func (t *Tree) walk(n node, from, to int, reverse bool, yield func(key, value []
 		case to <= max(from, 0):
 			return false
 		case from >= weight:
-		case n.isLeaf() && !yield(key, value), !n.isLeaf() && !t.walk(t.below(n, at).node, from, to, reverse, yield):
+		case n.isLeaf() && !yield(key, value), !n.isLeaf() && !t.walk(t.below(n, at).node, weight, from, to, reverse, yield):
 			return false
 		}
 		from, to = from-weight, to-weight

@@ -3,6 +3,7 @@ package btree
 import (
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -151,5 +152,27 @@ func TestLoadAndCut(t *testing.T) {
 				t.Fatalf("seed %d: the entry after a cut is not found", seed)
 			}
 		}
+	}
+}
+
+// A page of another time is a good node, but has too few entries.
+func TestARangeNoticesAStalePage(t *testing.T) {
+	tree, m := newTree()
+	for i := range 1000 {
+		tree.InsertAt(i, nil, []byte("an element"))
+	}
+	stale := maps.Clone(m.pages)
+	tree.InsertAt(500, nil, []byte("lost"))
+	maps.Copy(m.pages, stale)
+	for _, reverse := range []bool{false, true} {
+		func() {
+			defer func() {
+				if cause := recover(); cause != ErrDamaged {
+					t.Errorf("reverse %t: %v", reverse, cause)
+				}
+			}()
+			for range tree.Range(0, tree.Len, reverse) {
+			}
+		}()
 	}
 }
