@@ -102,6 +102,23 @@ func TestCacheExtension(t *testing.T) {
 	}
 }
 
+// The machine has memory to spare, but the process does not.
+func TestCacheExtensionLeavesRoomForGarbage(t *testing.T) {
+	const mib = 1 << 20
+	for limit, want := range map[uint64]int64{100 * mib: 0, 250 * mib: 30 * mib, 1000 * mib: 64 * mib, math.MaxInt64: 64 * mib} {
+		used := int64(64 * mib)
+		for range 100 {
+			used = min(heapExtension(used, 120*mib+uint64(used), limit), 64*mib)
+		}
+		if used>>20 != want>>20 {
+			t.Errorf("with a limit of %d MiB: %d MiB, want %d", limit>>20, used>>20, want>>20)
+		}
+	}
+	if _, limit := heapUse(); limit == 0 {
+		t.Error("the limit is not read")
+	}
+}
+
 func TestBlockCacheOfALargeMachine(t *testing.T) {
 	c := DefaultsFor(24 << 30)
 	if got := c.blockCacheBytes(); got != 1536<<20 {

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"runtime/metrics"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/node/storage"
@@ -92,6 +93,19 @@ func extension(used, limit int64, total, available uint64) int64 {
 	return min(max(used+(int64(available)-int64(total/3))/4, 0), limit)
 }
 
+// heapExtension is extension for the limit of Go's heap. Live data may take three fifths of that. With much more, the garbage collector
+// would run every second, and delay more requests than the cache speeds up.
+func heapExtension(used int64, live, limit uint64) int64 {
+	return max(used+(int64(limit/5*3)-int64(live))/4, 0)
+}
+
+// heapUse returns what the last garbage collection has found alive, and the limit.
+func heapUse() (live, limit uint64) {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/gomemlimit:bytes"}}
+	metrics.Read(samples)
+	return samples[0].Value.Uint64(), samples[1].Value.Uint64()
+}
+
 // sizeCaches lets the cache of records grow into memory that nobody needs, until ctx ends. What proposers cache comes out of it, and may
 // take half.
 func (n *Node) sizeCaches(ctx context.Context) {
@@ -100,7 +114,9 @@ func (n *Node) sizeCaches(ctx context.Context) {
 		extra, proposers := int64(0), n.coordinator.CachedBytes()
 		if limit > 0 {
 			total, available := cgroup.MachineMemory()
-			extra = extension(max(n.store.RecordCacheBytes()+proposers-n.cfg.RecordCacheBytes, 0), limit, total, available)
+			live, heapLimit := heapUse()
+			used := max(n.store.RecordCacheBytes()+proposers-n.cfg.RecordCacheBytes, 0)
+			extra = min(extension(used, limit, total, available), heapExtension(used, live, heapLimit))
 		}
 		half := (n.cfg.RecordCacheBytes + extra) / 2
 		n.coordinator.LimitCache(half)

@@ -194,9 +194,10 @@ const bulkRecords = 3
 // bulkRows is the same for the flush of a partition, which has the rows of many requests.
 const bulkRows = 128
 
-// uncached returns storage.Write.Bulk. Each get of a row reads its head. Pages are read by rounds, and their proposer caches them.
+// uncached returns storage.Write.Bulk. Each get of a row reads its head. Pages are read by rounds, and their proposer caches them. No client
+// reads the target of a conversion.
 func uncached(ns *topology.Namespace, key []byte, bulk bool) bool {
-	return bulk && !ns.Partition.IsHead(key) || ns.HasHeads() && partition.IsPage(key)
+	return bulk && !ns.Partition.IsHead(key) || ns.HasHeads() && partition.IsPage(key) || ns.Replaces != 0
 }
 
 // accept checks the records of a call and adds them to writes. latest is the time of the latest operation
