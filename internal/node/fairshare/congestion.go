@@ -20,12 +20,13 @@ const (
 	period        = 25 * time.Millisecond
 	periodSamples = 4
 	// minCapacity is so much work that requests still share commits and frames. firstCapacity is that of a window that was not in use.
-	minCapacity   = 3 * floor
+	minCapacity   = 2 * floor
 	firstCapacity = 256
 	maxCapacity   = 1 << 20
-	// At the least capacity, the pause grows by two steps in each period above pauseDelay, up to maxPause, and shrinks by one in the others.
-	pauseDelay          = 8 * time.Millisecond
-	pauseStep, maxPause = 10, 400
+	// At the least capacity, the pause grows by pauseUp in each period above pauseDelay, up to maxPause, and shrinks by pauseDown in the
+	// others. So one period in eight is above: it is those that make a neighbour's p99.
+	pauseDelay                   = 8 * time.Millisecond
+	pauseUp, pauseDown, maxPause = 21, 3, 399
 	// baseMemory is for how long the least delay counts as the base delay.
 	baseMemory = time.Minute
 	// While the window is not in use, one call in idleSample is looked at, for the base delays.
@@ -111,9 +112,9 @@ func (c *congestionControl) adjust(delay time.Duration) {
 	capacity, pause, peak := c.capacity.Load(), c.pause.Load(), c.queue.TakePeak()
 	switch {
 	case capacity == minCapacity && delay > pauseDelay:
-		c.setPause(min(pause+2*pauseStep, maxPause))
+		c.setPause(min(pause+pauseUp, maxPause))
 	case pause > 0:
-		c.setPause(pause - pauseStep)
+		c.setPause(pause - pauseDown)
 	default:
 		c.resize(nextCapacity(capacity, peak, delay))
 	}
@@ -122,7 +123,12 @@ func (c *congestionControl) adjust(delay time.Duration) {
 // setPause also takes that share of the capacity away, since small requests do not pause.
 func (c *congestionControl) setPause(percent int64) {
 	c.pause.Store(percent)
-	c.queue.SetCapacity(max(minCapacity*100/(100+percent), floor))
+	c.queue.SetCapacity(c.room())
+}
+
+// room returns the capacity without the share of the pause.
+func (c *congestionControl) room() int64 {
+	return max(c.capacity.Load()*100/(100+c.pause.Load()), floor)
 }
 
 // observe returns the queueing delay of a period if the sample ends one.

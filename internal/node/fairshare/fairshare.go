@@ -55,7 +55,7 @@ func New(tasks *background.Tasks, metrics prometheus.Registerer) *Window {
 		if !w.Active() {
 			return 0
 		}
-		return float64(w.control.capacity.Load())
+		return float64(w.control.room())
 	}))
 	return w
 }

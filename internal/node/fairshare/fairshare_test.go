@@ -122,3 +122,32 @@ func TestOneSlowReplicaDoesNotCount(t *testing.T) {
 		t.Errorf("the delay is %s", got)
 	}
 }
+
+func TestAPauseLeavesSmallRequestsLessRoom(t *testing.T) {
+	w := New(nil, prometheus.NewRegistry())
+	admitted := func() (n int) {
+		tickets := make([]Ticket, firstCapacity)
+		for i := range tickets {
+			if w.Enter(&tickets[i], busy.ID, 1, func() {}) {
+				n++
+			}
+		}
+		for i := range tickets {
+			w.Leave(&tickets[i])
+		}
+		return n
+	}
+	w.control.resize(minCapacity)
+	for range 10 {
+		w.control.adjust(2 * pauseDelay)
+	}
+	if n := admitted(); n != floor || w.control.room() != floor {
+		t.Errorf("%d requests are admitted during a pause, and the gauge says %d", n, w.control.room())
+	}
+	for range 10 * pauseUp / pauseDown {
+		w.control.adjust(targetDelay)
+	}
+	if n := admitted(); n != minCapacity {
+		t.Errorf("%d requests are admitted after the pause", n)
+	}
+}
