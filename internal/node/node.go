@@ -315,13 +315,12 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
 		UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 	})
-	reads := func() uint64 { cached, stored := n.store.Reads(); return cached + stored }
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: stalled, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
-		Reads:  reads,
+		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored: n.store.Get, PartitionFull: n.partitions.Full, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 		Window: n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
@@ -353,7 +352,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.copier = &copier.Service{Config: copier.Config{
 		Self: n.id.Incarnation, Topology: n.fence.Topology, Clock: n.clock, Coordinator: n.coordinator, Refresh: n.topologies.Refresh, Applied: n.topologies.Applied,
-		Connect: n.newClient, Dial: cfg.Seams.Dial, BytesPerSecond: cfg.MoveBytesPerSecond, Reads: reads,
+		Connect: n.newClient, Dial: cfg.Seams.Dial, BytesPerSecond: cfg.MoveBytesPerSecond, Reads: n.replica.ClientReads,
 	}}
 	n.collector = antientropy.NewCollector(antientropy.CollectorConfig{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,

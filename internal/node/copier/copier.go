@@ -41,7 +41,7 @@ type Config struct {
 	// Connect returns a client of this cluster. Dial opens connections to other clusters.
 	Connect func(context.Context, ...client.Option) (*client.Client, error)
 	Dial    rpc.Dialer
-	// BytesPerSecond bounds a scan. Reads counts the reads of single records at this node.
+	// BytesPerSecond bounds a scan. Reads counts the clients' reads at this node's replica.
 	BytesPerSecond int
 	Reads          func() uint64
 }

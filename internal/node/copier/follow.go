@@ -245,7 +245,7 @@ const (
 	// later, which takes about as long again.
 	restFactor = 7
 	maxRest    = 2 * time.Second
-	// fewReads are those that a page causes itself.
+	// fewReads during a page are no load: idle workers cause them, and so does the page itself.
 	fewReads = 16
 )
 

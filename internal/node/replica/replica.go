@@ -79,6 +79,7 @@ type Replica struct {
 	refused atomic.Uint64
 	// refusedClosed counts those that were refused because a log was closed.
 	refusedClosed atomic.Uint64
+	clientReads   atomic.Uint64
 	credits       *hintCredits
 	// calls is how many are being served.
 	calls        atomic.Int64
@@ -102,6 +103,9 @@ func New(cfg Config) *Replica {
 
 // HintCredits returns how many bytes of hints the replica has accepted, and the credit that it granted last.
 func (r *Replica) HintCredits() (taken, granted uint64) { return r.credits.totals() }
+
+// ClientReads rises with each read of a single record, except in a namespace that a copier fills: its rounds read, too.
+func (r *Replica) ClientReads() uint64 { return r.clientReads.Load() }
 
 // frame is a frame of calls that is being served.
 type frame struct {

@@ -373,3 +373,18 @@ func TestClockFollowsTheCluster(t *testing.T) {
 		t.Error("what never expires does for clients")
 	}
 }
+
+// A copier that took its own rounds for clients would rest on an idle cluster.
+func TestClientReadsLeaveOutWhatACopierFills(t *testing.T) {
+	for term, counts := range map[uint64]bool{0: true, 4: false} {
+		r := newReplica(t)
+		r.cfg.Fence.Topology().NamespaceByID(1).CopierTerm = term
+		read := &replicav1.Read{Namespace: 1, Key: []byte("k"), Now: uint64(hlc.At(wall))}
+		if reply := call(r, &replicav1.Call{Operation: &replicav1.Call_Read{Read: read}}); reply.GetRead() == nil {
+			t.Fatal(reply)
+		}
+		if reads := r.ClientReads(); (reads > 0) != counts {
+			t.Errorf("with the term %d: %d reads", term, reads)
+		}
+	}
+}
