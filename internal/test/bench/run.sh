@@ -11,7 +11,7 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
-               RECORDS=5000000 VALUES=1024 MEMORY=512 BLOBS=0 DURATION=10s SYSTEMS=a,b PARTS=a,b
+               RECORDS=5000000 VALUES=1024 MEMORY=512 BLOBS=0 DURATION=10s SYSTEMS=a,b PARTS=a,b (convert only if it is named)
   partitions   scans, transactions and scripts within partitions beside etcd, and a large partition
                PARTS=scans,transactions,scripts,before,large ROWS=10000000 ROUNDS=3 DURATION=3s BEFORE=other-bin
   collections  small and large collections with redis-benchmark, beside a Redis that syncs

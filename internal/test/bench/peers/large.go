@@ -22,7 +22,8 @@ const largeThreads = 64
 
 var (
 	largeKinds = map[string]kind{"kvasir": kvasirKind, "postgres": postgresKind, "etcd": etcdKind}
-	largeParts = []string{"gets", "workloads", "reload", "restart", "repair", "backup", "replace", "move"}
+	// The last part takes much longer than all others, and is left out unless it is named.
+	largeParts = []string{"gets", "workloads", "reload", "restart", "repair", "backup", "replace", "move", "convert"}
 )
 
 // largeBench loads each system once, and then measures its parts in turn.
@@ -77,7 +78,7 @@ func (b *largeBench) parse(args []string) error {
 	b.peers = filepath.Dir(exe)
 	f := flag.NewFlagSet("bench-peers "+largeCommand, flag.ContinueOnError)
 	systems := f.String("systems", "kvasir,postgres,etcd", "systems to measure, separated by commas")
-	parts := f.String("parts", strings.Join(largeParts, ","), "what to measure after the load, separated by commas")
+	parts := f.String("parts", strings.Join(largeParts[:len(largeParts)-1], ","), "what to measure after the load, separated by commas")
 	f.IntVar(&b.records, "records", 5_000_000, "number of records")
 	f.IntVar(&b.valueBytes, "values", 1024, "size of values")
 	f.IntVar(&b.mib, "memory", 512, "MiB of memory of each server, with its page cache")
@@ -112,7 +113,7 @@ func (b *largeBench) print() {
 	for _, text := range b.troubles {
 		remarks.rows = append(remarks.rows, []string{text})
 	}
-	titles := []string{fmt.Sprintf("Records per second: %s, %d threads", b, largeThreads), "Kvasir", "Maintenance under workload B at a steady rate", "Remarks"}
+	titles := []string{fmt.Sprintf("Records per second: %s, %d threads", b, largeThreads), "Kvasir", "Maintenance at a steady rate, under workload B unless another is named", "Remarks"}
 	for i, t := range []table{b.compared, b.figures, b.chores, remarks} {
 		if len(t.rows) > 1 {
 			printTable(&t, "%s", titles[i])

@@ -23,15 +23,24 @@ const (
 type largeKvasir struct {
 	*largeRun
 	cluster *kvasir
-	// undisturbed is the steady load without a maintenance task.
+	// steady is the load beside maintenance tasks, and undisturbed its result without one.
+	steady      steadyLoad
 	undisturbed *ycsb.Result
 }
 
+type steadyLoad struct {
+	// name is empty for workload B.
+	name      string
+	workload  ycsb.Workload
+	perSecond float64
+}
+
 func (r *largeKvasir) measure(ctx context.Context) error {
+	r.steady = steadyLoad{workload: ycsb.Mix(0.95, ycsb.Zipfian), perSecond: steadyRate}
 	parts := map[string]func(context.Context) error{
 		"gets": r.gets, "workloads": r.workloads, "reload": r.reload,
 		"restart": r.chore("restart", r.restart), "repair": r.chore("repair", r.cluster.repair), "backup": r.chore("backup", r.backup),
-		"replace": r.chore("replace", r.replace), "move": r.chore("move", r.move),
+		"replace": r.chore("replace", r.replace), "move": r.chore("move", r.move), "convert": r.convert,
 	}
 	if err := r.load(ctx); err != nil {
 		return err
@@ -191,7 +200,7 @@ func (r *largeKvasir) chore(name string, task func(context.Context) error) func(
 			if err := r.awaitCompactions(ctx); err != nil {
 				return err
 			}
-			if err := r.underSteadyLoad(ctx, "no task", func(ctx context.Context) error { return rest(ctx, 3*r.duration) }); err != nil {
+			if err := r.underSteadyLoad(ctx, "no task"+r.steady.name, func(ctx context.Context) error { return rest(ctx, 3*r.duration) }); err != nil {
 				return err
 			}
 		}
@@ -201,8 +210,8 @@ func (r *largeKvasir) chore(name string, task func(context.Context) error) func(
 
 func (r *largeKvasir) underSteadyLoad(ctx context.Context, name string, task func(context.Context) error) error {
 	r.begin(name)
-	cfg := r.config(ycsb.Mix(0.95, ycsb.Zipfian))
-	cfg.Target, cfg.Duration = steadyRate, time.Hour+time.Duration(r.records)*time.Millisecond
+	cfg := r.config(r.steady.workload)
+	cfg.Target, cfg.Duration = r.steady.perSecond, time.Hour+time.Duration(r.records)*time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, cfg.Duration)
 	defer cancel()
 	var res ycsb.Result
@@ -251,4 +260,12 @@ func (r *largeKvasir) move(ctx context.Context) error {
 		return err
 	}
 	return r.cluster.command(ctx, "ring", "apply", "--add", spare, "--yes", "--wait")
+}
+
+// convert makes the namespace a conditional one, while all of its records are read and written.
+func (r *largeKvasir) convert(ctx context.Context) error {
+	r.steady, r.undisturbed = steadyLoad{": 250 gets and 250 puts a second, uniform", ycsb.Mix(0.5, ycsb.Uniform), 500}, nil
+	return r.chore("convert", func(ctx context.Context) error {
+		return r.cluster.command(ctx, "namespace", "set", "default", "--conditional")
+	})(ctx)
 }
