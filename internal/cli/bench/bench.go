@@ -166,6 +166,7 @@ func runBench(ctx context.Context, term *terminal.Terminal, cluster *connect.Con
 	defer c.Close()
 	defer term.ShowProgress("")
 	f.Stores, f.Timeout = []ycsb.Store{ycsb.Kvasir(c, f.Options()...)}, cluster.Timeout
+	f.Seed = uint64(time.Now().UnixNano()) // with the keys of the last run, it would only measure the caches
 	if f.fill {
 		term.ShowProgress(fmt.Sprintf("storing %s records first", display.CountText(f.Records)))
 		err := ycsb.Fill(ctx, f.Config)

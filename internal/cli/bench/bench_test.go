@@ -144,3 +144,19 @@ func testBenchNamespace(t *testing.T, f *clitest.Cluster) {
 	f.Stop("orch1")
 	f.Run(short...).Want(t, 4, "cannot create a namespace for the bench", "-n NAME")
 }
+
+// With the same keys, a second run would find all of them in the caches.
+func TestEachBenchDrawsOtherKeys(t *testing.T) {
+	slow.Test(t)
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		f.SetLatency(latency)
+		var stored [2]int
+		for i := range stored {
+			f.Run("bench", "-n", "default", "--reads", "0", "--distribution", "uniform", "--threads", "1", "--target", "100", "--duration", "500ms").Want(t, 0)
+			stored[i] = strings.Count(f.Run("scan", "--keys-only").Want(t, 0).Stdout, "\n")
+		}
+		if stored[0] == 0 || stored[1] < stored[0]*3/2 {
+			t.Errorf("%d keys after one run, and %d after two", stored[0], stored[1])
+		}
+	})
+}
