@@ -208,10 +208,15 @@ func (r *largeKvasir) chore(name string, task func(context.Context) error) func(
 	}
 }
 
+func (r *largeKvasir) steadyConfig(d time.Duration) ycsb.Config {
+	cfg := r.config(r.steady.workload)
+	cfg.Target, cfg.Duration = r.steady.perSecond, d
+	return cfg
+}
+
 func (r *largeKvasir) underSteadyLoad(ctx context.Context, name string, task func(context.Context) error) error {
 	r.begin(name)
-	cfg := r.config(r.steady.workload)
-	cfg.Target, cfg.Duration = r.steady.perSecond, time.Hour+time.Duration(r.records)*time.Millisecond
+	cfg := r.steadyConfig(time.Hour + time.Duration(r.records)*time.Millisecond)
 	ctx, cancel := context.WithTimeout(ctx, cfg.Duration)
 	defer cancel()
 	var res ycsb.Result
@@ -265,6 +270,9 @@ func (r *largeKvasir) move(ctx context.Context) error {
 // convert makes the namespace a conditional one, while all of its records are read and written.
 func (r *largeKvasir) convert(ctx context.Context) error {
 	r.steady, r.undisturbed = steadyLoad{": 250 gets and 250 puts a second, uniform", ycsb.Mix(0.5, ycsb.Uniform), 500}, nil
+	if _, err := r.run(ctx, r.steadyConfig(3*r.duration)); err != nil { // cold caches would double the p99 that the conversion is compared with
+		return err
+	}
 	return r.chore("convert", func(ctx context.Context) error {
 		return r.cluster.command(ctx, "namespace", "set", "default", "--conditional")
 	})(ctx)
