@@ -144,7 +144,7 @@ func (c *copier) follow(ctx context.Context) error {
 				return nil
 			}
 			var scan <-chan time.Time
-			if c.at.GetHorizon() == 0 && len(steps) == 0 {
+			if c.scanning() && len(steps) == 0 {
 				scan = time.After(time.Until(c.pace.next))
 			}
 			select {
@@ -174,7 +174,7 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 	if logs {
 		err = c.log.add(ctx, s.records)
 	} else {
-		err = c.apply(ctx, s.records, false)
+		err = c.spread(ctx, s)
 	}
 	w := s.watermark
 	if err != nil || w == nil {
@@ -195,6 +195,8 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 	}
 	return nil
 }
+
+func (c *copier) scanning() bool { return c.at.GetHorizon() == 0 }
 
 // scanPage copies the next page of the source's records.
 func (c *copier) scanPage(ctx context.Context) error {
@@ -228,34 +230,4 @@ func (c *copier) scanPage(ctx context.Context) error {
 	c.reached(0)
 	c.pace.note(began, size, c.BytesPerSecond, c.Reads())
 	return nil
-}
-
-// pace says when a scan may continue.
-type pace struct {
-	next time.Time
-	// written is set if the source has changed since the last page. reads is the count of the node's reads then.
-	written bool
-	reads   uint64
-	// busyAt is when clients were last seen.
-	busyAt time.Time
-}
-
-const (
-	// restFactor is how many times as long as it has worked a scan rests while there are clients. What it writes is compacted
-	// later, which takes about as long again.
-	restFactor = 7
-	maxRest    = 2 * time.Second
-	// fewReads during a page are no load: idle workers cause them, and so does the page itself.
-	fewReads = 16
-)
-
-// note notes a page.
-func (p *pace) note(began time.Time, size, bytesPerSecond int, reads uint64) {
-	if p.written || reads-p.reads > fewReads && p.reads != 0 {
-		p.busyAt = time.Now()
-	}
-	p.next, p.written, p.reads = began.Add(time.Duration(size)*time.Second/time.Duration(bytesPerSecond)), false, reads
-	if rested := time.Now().Add(min(restFactor*time.Since(began), maxRest)); time.Since(p.busyAt) < maxRest && rested.After(p.next) {
-		p.next = rested
-	}
 }
