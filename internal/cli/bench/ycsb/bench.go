@@ -95,8 +95,8 @@ func (c *Config) setDefaults() {
 }
 
 const (
-	// fillBytes is about the size of a batch of Fill, far below the limit.
-	fillBytes = 1 << 20
+	// fillBytes is about the size of a batch of Fill. A replica slows each down by a second at most, so larger ones can outrun its compactions.
+	fillBytes = 256 << 10
 	// fillThreads is how many batches are under way at most. Hundreds would overload a small cluster until they time out.
 	fillThreads = 32
 )
