@@ -68,7 +68,8 @@ func StandbyAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 		Long: `Gives namespaces a standby in the cluster of a context, and waits until that has all records. The
 nodes and orchestrators of each cluster must reach the nodes of the other one. The command turns the
 feed on, creates the namespace there, and with TLS gives each cluster a user in the other one. If
-the namespace has records there, it asks first, and these stay in NAME-before.
+the namespace has records there, it asks first, and these stay in NAME-before. Database 0 of Redis
+becomes that there, too, unless another one is in use.
 
 Users, rights and later changes of settings are not copied. For a pair that exists, the command
 renews the endpoints and the users.`,
@@ -81,6 +82,9 @@ renews the endpoints and the users.`,
 		follower, err := pairUp(ctx, term, own, peer, namespace)
 		if err != nil {
 			return err
+		}
+		if namespace == own.t.Database0() {
+			peer.shareDatabase0(ctx, term, namespace)
 		}
 		return follower.awaitStandby(ctx, term, namespace, func(r *adminv1.GetStandbyResponse) string {
 			if !wait || !r.GetCopying() {
@@ -147,6 +151,27 @@ func pairUp(ctx context.Context, term *terminal.Terminal, own, peer *side, names
 		return own, err
 	}
 	return peer, err
+}
+
+// shareDatabase0 makes a namespace database 0, unless another one is in use. After a switch, clients of Redis would write to that one.
+func (s *side) shareDatabase0(ctx context.Context, term *terminal.Terminal, namespace string) {
+	present, value := s.t.Database0(), namespace
+	if present == namespace {
+		return
+	} else if namespace == topology.DefaultNamespace {
+		value = "-"
+	}
+	why := "is in use"
+	if present == topology.DefaultNamespace && !s.mayHaveRecords(ctx, present) {
+		_, err := s.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: map[string]string{topology.KeyDatabase0: value}})
+		if err == nil {
+			term.Sayf("%s: namespace %s is database 0 for clients of Redis", s.name, namespace)
+			return
+		}
+		why = fmt.Sprintf("cannot be exchanged (%s)", err)
+	}
+	term.Warn("in %s, clients of Redis get namespace %s, which %s. To give them %s, run kvctl --context %[1]s config set %[5]s %s",
+		s.name, present, why, namespace, topology.KeyDatabase0, value)
 }
 
 func errPaired(namespace string, end topology.Standby) error {

@@ -62,6 +62,25 @@ kvctl standby switch -n orders
 `)
 }
 
+// After a switch, clients of Redis must not write to another namespace.
+func TestAStandbyOfDatabase0(t *testing.T) {
+	t.Parallel()
+	bin, err := programs.Today()
+	if err != nil {
+		t.Fatal(err)
+	}
+	runPage(t, bin, `kvctl dev --link --nodes 1 --detach
+kvctl namespace create jobs --redis --database-0
+kvctl standby add dev-linked -n jobs --wait=false
+kvctl --context dev-linked config show | grep 'database_0.*jobs'
+kvctl namespace create carts --redis --database-0
+hint=$(kvctl standby add dev-linked -n carts --wait=false 2>&1 | sed -n 's/.*get namespace jobs, which is in use.*, run //p')
+kvctl --context dev-linked config show | grep 'database_0.*jobs'
+$hint
+kvctl --context dev-linked config show | grep 'database_0.*carts'
+`)
+}
+
 // linkedWrite is the acknowledged write of a key that has the greatest version.
 type linkedWrite struct {
 	version client.Version
