@@ -65,7 +65,7 @@ func (s *session) askUsage(ctx context.Context) (*usage, error) {
 		}
 		u.hotKeys, u.requests = append(u.hotKeys, of.hotKeys), append(u.requests, of.requests.GetNamespaces()...)
 	})
-	u.sizes = view.SizesOf(uses)
+	u.sizes = view.SizesOf(uses, u.requests)
 	slices.SortFunc(u.silent, display.CompareNames)
 	return u, nil
 }

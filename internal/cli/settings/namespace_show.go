@@ -43,19 +43,26 @@ const sizeTimeout = 2 * time.Second
 
 // sizesOf returns the sizes of all namespaces. It is nil if the user may not operate the cluster, or if some vnode has no replica that answers.
 func sizesOf(ctx context.Context, cluster *connect.Connection, t *topology.Topology) map[uint32]view.NamespaceSize {
-	nodes := connect.Unanswered[*adminv1.GetNodeUseResponse](t, func(n *topology.Node) bool { return n.Role == topology.Data })
-	err := connect.AskAll(ctx, cluster, nodes, sizeTimeout, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.GetNodeUseResponse, error) {
-		return adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
+	type held struct {
+		use     *adminv1.GetNodeUseResponse
+		counted []*adminv1.NamespaceUse
+	}
+	nodes := connect.Unanswered[held](t, func(n *topology.Node) bool { return n.Role == topology.Data })
+	err := connect.AskAll(ctx, cluster, nodes, sizeTimeout, func(ctx context.Context, cc *grpc.ClientConn) (held, error) {
+		use, err := adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
+		counts, _ := adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{}) // an older version has only the estimate
+		return held{use, counts.GetNamespaces()}, err
 	})
 	var uses []*adminv1.GetNodeUseResponse
+	var counted []*adminv1.NamespaceUse
 	answered := map[uint64]bool{}
 	for _, n := range nodes {
-		uses, answered[n.Incarnation] = append(uses, n.Answer), n.Err == nil
+		uses, counted, answered[n.Incarnation] = append(uses, n.Answer.use), append(counted, n.Answer.counted...), n.Err == nil
 	}
 	if err != nil || !t.Formed() || slices.Min(t.LiveReplicas(t.LargestN(), func(node uint64) bool { return answered[node] })) == 0 {
 		return nil
 	}
-	return view.SizesOf(uses)
+	return view.SizesOf(uses, counted)
 }
 
 func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {

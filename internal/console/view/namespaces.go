@@ -70,8 +70,9 @@ func ReadsText(ns *topology.Namespace) string {
 // NamespaceSize is about how much one replica of a namespace has.
 type NamespaceSize struct{ Keys, Bytes uint64 }
 
-// SizesOf adds up what some nodes hold, by namespace. Of the replicas of a vnode, the largest counts.
-func SizesOf(nodes []*adminv1.GetNodeUseResponse) map[uint32]NamespaceSize {
+// SizesOf adds up what some nodes hold, by namespace. Of the replicas of a vnode, the largest counts. That is an estimate, which may
+// have records that were deleted. So a namespace with a limit gets the bytes that are counted against it.
+func SizesOf(nodes []*adminv1.GetNodeUseResponse, counted []*adminv1.NamespaceUse) map[uint32]NamespaceSize {
 	largest, sizes := map[[2]uint32]NamespaceSize{}, map[uint32]NamespaceSize{}
 	for _, use := range nodes {
 		for _, v := range use.GetVnodes() {
@@ -81,6 +82,12 @@ func SizesOf(nodes []*adminv1.GetNodeUseResponse) map[uint32]NamespaceSize {
 	}
 	for place, s := range largest {
 		sizes[place[0]] = NamespaceSize{sizes[place[0]].Keys + s.Keys, sizes[place[0]].Bytes + s.Bytes}
+	}
+	exact := map[uint32]uint64{}
+	for _, use := range counted {
+		if id := use.GetNamespaceId(); use.GetSizeBytes() > exact[id] {
+			exact[id], sizes[id] = use.GetSizeBytes(), NamespaceSize{sizes[id].Keys, use.GetSizeBytes()}
+		}
 	}
 	return sizes
 }
