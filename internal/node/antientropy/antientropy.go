@@ -218,10 +218,13 @@ func (r *Repairer) wait(ctx context.Context, step time.Duration) bool {
 }
 
 // ledPlaces returns the places that this node has to compare, those that waited longest first. Only places in which a replica
-// has records are among them, unless all is set: then a node could not say which these are.
+// has records are among them, unless all is set: then a node could not say which these are. A namespace that is being filled is left out
+// until it serves: its trees would be outdated at once, and reading it again and again slows the clients of its source down.
 func (r *Repairer) ledPlaces(ctx context.Context) (out []storage.Place, all bool) {
 	t := r.cfg.Fence.Topology()
-	out, all = r.finder.used(ctx, t, func(ns *topology.Namespace, vnode uint32) bool { return r.leader(t, vnode, ns) == r.cfg.Self })
+	out, all = r.finder.used(ctx, t, func(ns *topology.Namespace, vnode uint32) bool {
+		return ns.Replaces == 0 && r.leader(t, vnode, ns) == r.cfg.Self
+	})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	at := func(p storage.Place) time.Time {

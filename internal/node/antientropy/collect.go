@@ -183,7 +183,11 @@ func (c *Collector) lead(ctx context.Context) {
 		before, haste := c.cfg.Store.Trees.TimeSpent(), time.Duration(1)
 		certified := c.cfg.Store.GC.State(p).Certificate
 		t = c.cfg.Fence.Topology() // a pass over a large store takes long
-		if ns := t.NamespaceByID(p.Namespace); ns != nil && c.leads(t, ns, p.Vnode) && !waitsForLinks(t, ns) && c.due(ctx, p) && (c.cfg.MayCertify == nil || c.cfg.MayCertify(ctx, ns)) {
+		ns := t.NamespaceByID(p.Namespace)
+		if ns == nil || ns.Replaces != 0 { // one that is being filled still gets old records
+			continue
+		}
+		if c.leads(t, ns, p.Vnode) && !waitsForLinks(t, ns) && c.due(ctx, p) && (c.cfg.MayCertify == nil || c.cfg.MayCertify(ctx, ns)) {
 			c.attempt(ctx, &certification{c: c, t: t, namespace: ns, vnode: p.Vnode})
 		}
 		if c.cfg.Store.GC.State(p).Certificate > certified {

@@ -305,6 +305,21 @@ func TestDeadRecordsLeaveTheDisks(t *testing.T) {
 	})
 }
 
+// A copier may still bring the value that a tombstone has replaced.
+func TestNothingIsCollectedWhileANamespaceIsFilled(t *testing.T) {
+	runCollecting(t, func(t *testing.T, c *collecting) {
+		filling := collectRing(t, c.epoch, stableSlots(1, 2, 3)...)
+		c.epoch++
+		filling.Epoch, filling.Namespaces[0].Replaces = c.epoch, 2
+		for _, n := range c.nodes {
+			n.fence.Advance(filling)
+		}
+		c.write("k", nil, 0, 1, 2, 3)
+		time.Sleep(time.Hour)
+		c.wantOnDisk(1, 1, 2, 3)
+	})
+}
+
 // Invariant DeletedStaysDeleted: while a replica is down, the others keep the tombstones that it has not seen.
 // When it returns it brings nothing back, whichever writes arrive late.
 func TestAReplicaThatIsDownBlocksTheCollection(t *testing.T) {

@@ -451,6 +451,20 @@ func TestRoundsLeaveOutNewcomersUntilTheyAreFilled(t *testing.T) {
 	}
 }
 
+func TestRoundsLeaveOutANamespaceUntilItIsFilled(t *testing.T) {
+	for replaces, want := range []int{10, 0} {
+		synctest.Test(t, func(t *testing.T) {
+			g := newGroup(t, memory, stable(1, 2, 3))
+			defer g.close()
+			g.topology.Namespaces[0].Replaces = uint32(2 * replaces)
+			g.members[0].plant(numbered(10))
+			if g.run(70 * time.Second); len(g.members[1].records()) != want {
+				t.Errorf("another replica has %d records, want %d", len(g.members[1].records()), want)
+			}
+		})
+	}
+}
+
 // A node that was taken for dead, and is back with records lost to bit rot, keeps refusing to
 // be read where another one takes over from it: it would be taken for whole.
 func TestWhatANodeGivesAwayIsNotRefilled(t *testing.T) {

@@ -49,14 +49,15 @@ func chunkKey(prefix string, i uint32) []byte {
 // currentWithin is how far behind a standby may be while its tombstones are certified. That is less than a certificate is.
 const currentWithin = 20 * time.Second
 
-// MayCertify reports whether a namespace gets no more records that are older than a GC certificate from now. Only a copy that is not
+// MayCertify reports whether a namespace gets no more records that are older than a GC certificate from now. Only a standby that is not
 // conditional stores records under the timestamps that they had.
+// REQUIRES: the namespace is not being filled to replace another one.
 func (s *Service) MayCertify(ctx context.Context, ns *topology.Namespace) bool {
 	if !ns.IsCopy() || ns.Conditional {
 		return true
 	}
 	links, head := s.Topology().Namespace(topology.LinksNamespace), &adminv1.RedoLog{}
-	if ns.Replaces != 0 || links == nil {
+	if links == nil {
 		return false
 	}
 	rec, err := s.Coordinator.Current(ctx, links, headKey(ns.ID), kvv1.Fallback_FALLBACK_UNSPECIFIED)
