@@ -21,8 +21,8 @@ type pace struct {
 
 const (
 	// restFactor is how many times as long as it has worked a scan rests while there are clients. What it writes is compacted
-	// later, which takes about as long again.
-	restFactor = 7
+	// later, which takes longer still.
+	restFactor = 11
 	maxRest    = 2 * time.Second
 	// fewReads during a page are no load: idle workers cause them, and so does the page itself.
 	fewReads = 16
@@ -43,12 +43,12 @@ const (
 	// recordBytes is how many bytes cost as much as the round of a record.
 	recordBytes = 512
 	// sliceRestFactor is how many times as long as a slice has taken the next one waits.
-	sliceRestFactor = 2
+	sliceRestFactor = 3
 	// maxSpreadLag is the age from which changes are applied at full speed. They are up to half a second older than the watermark.
 	maxSpreadLag = changelog.ClosedTimestampLag + time.Second
 )
 
-var sliceBytes = metamorphic.Limit("copier.sliceBytes", 32<<10, 1)
+var sliceBytes = metamorphic.Limit("copier.sliceBytes", 16<<10, 1)
 
 // spread applies a step. The changes of half a second arrive at once, and a request that met them would wait for all of them. So while the
 // scan runs, and no switch can begin, they are applied in slices, with rests and pages between those.
