@@ -250,3 +250,59 @@ func TestModelOfAPair(t *testing.T) {
 		return explore(pair{}, func(s pair, yield func(pair)) { s.next(without, yield) }, pair.check)
 	}, map[string]string{"log first": torn, "replay": torn, "catch up": lost, "demote first": twoPrimaries, "generations": twoPrimaries})
 }
+
+// joins has one key of a target with three replicas. The source has written it, changed its expiry, and written it again: changes 1 to 3.
+// These reach the replicas in any order and any number of times, while a repair or a read looks at two of them.
+type joins struct {
+	// A replica has a change under a ballot. took has a bit for each change that it has acknowledged.
+	replicas [3]joined
+	took     [3]uint8
+	// repairing is the record that a repair has read.
+	repairing joined
+}
+
+type joined struct{ ballot, change int8 }
+
+func (a joined) join(b joined) joined {
+	if b.ballot > a.ballot {
+		return b
+	}
+	return a
+}
+
+func (s joins) check() string {
+	for i := range s.replicas {
+		if s.took[i]>>(s.replicas[i].change+1) != 0 {
+			return lost
+		}
+	}
+	return ""
+}
+
+func (s joins) next(without string, yield func(joins)) {
+	const roundBallot = 4 // it is from the clock, which the feed is behind
+	for i, has := range s.replicas {
+		for change := int8(1); change <= 3; change++ {
+			n, copied := s, joined{change, change}
+			if change == 2 && without == "expiries are in the ballot" {
+				copied.ballot = 1
+			}
+			n.replicas[i], n.took[i] = has.join(copied), n.took[i]|1<<change
+			yield(n)
+		}
+		n, other := s, s.replicas[(i+1)%len(s.replicas)]
+		if n.repairing = has.join(other); has != other && without == "no rounds" {
+			n.repairing.ballot = roundBallot
+		}
+		yield(n)
+		n = s
+		n.replicas[i] = has.join(s.repairing)
+		yield(n)
+	}
+}
+
+func TestModelOfJoins(t *testing.T) {
+	needsEach(t, func(without string) (int, string) {
+		return explore(joins{}, func(s joins, yield func(joins)) { s.next(without, yield) }, joins.check)
+	}, map[string]string{"expiries are in the ballot": lost, "no rounds": lost})
+}

@@ -85,6 +85,16 @@ func (t *Topology) Replacement(id uint32) *Namespace {
 	return nil
 }
 
+// FilledByJoins reports whether a conditional namespace is being filled from a plain one, key by key. Its replicas then join the records as
+// those of the source do, and no round may run in it (rule 16).
+func (t *Topology) FilledByJoins(ns *Namespace) bool {
+	if ns.Replaces == 0 || !ns.Conditional || ns.HasHeads() {
+		return false
+	}
+	of := t.NamespaceByID(ns.Replaces)
+	return of != nil && !of.Conditional && !of.IsCopy() // the source of a standby is in another cluster, and may be of any kind
+}
+
 // SendsCopy reports whether a copier may be reading a namespace.
 func (t *Topology) SendsCopy(ns *Namespace) bool {
 	return ns.Standby.Role == Primary || !ns.IsCopy() && t.Replacement(ns.ID) != nil

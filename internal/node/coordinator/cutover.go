@@ -132,6 +132,10 @@ var errConverted = error(kverror.Errorf(codes.Unavailable, kverror.ReasonNotRead
 // errOtherTerm is the error of a copier that has been replaced.
 var errOtherTerm = kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "another copier has been named, or the namespace takes no more copies")
 
+// errFilledByJoins is the error of a read that would need a round (rule 16).
+var errFilledByJoins = kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady,
+	"the namespace is being filled to replace another one, and its replicas differ on this key: read that one, or see kvctl operation ls")
+
 // CopiedRecord is a record as another namespace has it. Its expiry is by the clocks of clients.
 type CopiedRecord struct {
 	Key []byte
@@ -158,14 +162,16 @@ func (c *Coordinator) Copy(ctx context.Context, namespace uint32, term uint64, r
 		switch {
 		case !takesCopies(ns, term):
 			return errOtherTerm
-		case ns.Conditional && !(fresh && ns.HasHeads()):
+		case ns.Conditional && !(fresh && ns.HasHeads()) && !t.FilledByJoins(ns):
 			return c.copyInRounds(r, ns, records)
 		}
 		entries := map[uint32][]*replicav1.Entry{}
 		for _, rec := range records {
 			if rec.ExpiresAt = c.cfg.Clock.FromClients(rec.ExpiresAt); ns.Conditional {
-				rec.Version.Changed = 0 // see restored
-				rec.Ledger = &record.Ledger{Written: rec.Version}
+				rec.Ledger = &record.Ledger{Written: record.Version{Time: rec.Version.Time, Incarnation: rec.Version.Incarnation}} // see restored
+				if ns.HasHeads() || mutant.On("join-skips-expiries") {
+					rec.Version = rec.Ledger.Written
+				}
 			}
 			v := t.VnodeOf(ns, rec.Key)
 			entries[v] = append(entries[v], &replicav1.Entry{Key: rec.Key, Record: record.Encode(rec.Record)})

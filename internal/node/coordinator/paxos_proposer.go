@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -142,6 +143,8 @@ func (r *proposer) expire(ns *topology.Namespace) {
 			c.fail(kverror.AsError(topology.ErrNamespaceNotFound(c.namespace)))
 		case c.Verb == caspaxos.Copy && !takesCopies(ns, c.term):
 			c.fail(errOtherTerm)
+		case r.c.cfg.Fence.Topology().FilledByJoins(ns) && !mutant.On("round-among-joins"):
+			c.fail(errFilledByJoins)
 		case !c.Sent && !c.named && tooLate(c.startBy) != nil:
 			c.fail(tooLate(c.startBy))
 		default:

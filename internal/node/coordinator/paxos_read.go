@@ -164,6 +164,9 @@ func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte
 		return err
 	}
 	f, ok := p.Agreed()
+	if t.FilledByJoins(ns) && !mutant.On("round-among-joins") { // its greatest record needs no decision
+		f, ok = p.Found(), true
+	}
 	d := decision{record: f.Record, full: f.Full, holders: f.Holders}
 	if !ok || greatest.Compare(f.Record.Version) > 0 || record.CompareHeaders(p.Found().Record, f.Record) > 0 {
 		c.rounds.settled.WithLabelValues("repair").Inc()

@@ -8,9 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -55,43 +53,6 @@ func TestConditionOnARestoredVersion(t *testing.T) {
 		v := &kvv1.Version{Timestamp: e.Present.GetTimestamp(), Incarnation: e.Present.GetIncarnation()}
 		if _, err = c.nodes[0].putIf("k", "new", ifVersion(v)); err != nil {
 			t.Error(err)
-		}
-	})
-}
-
-// A copier that was paused, and has been replaced meanwhile, must not bring back what its successor has deleted.
-func TestOnlyTheCopierOfTheTermWrites(t *testing.T) {
-	run(t, 3, nil, func(t *testing.T, c *cluster) {
-		ns := *c.state.Topology.Namespace("default")
-		ns.CopierTerm = 7
-		c.apply(&topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns.Proto()}}})
-		c.publish()
-		copyIn := func(term uint64, value string) error {
-			rec := record.Record{Version: rowAt(ago(time.Second), "").Version, Kind: record.Value, Payload: []byte(value)}
-			return c.nodes[0].coord.Copy(t.Context(), ns.ID, term, []coordinator.CopiedRecord{{Key: []byte("k"), Record: rec}}, false)
-		}
-		if err := copyIn(7, "new"); err != nil {
-			t.Fatal(err)
-		}
-		wantError(t, copyIn(6, "old"), codes.Aborted, kverror.ReasonNamespaceChanged)
-		c.nodes[1].wantValue("k", "new")
-	})
-}
-
-func TestANodeIsNotQuietDuringAWrite(t *testing.T) {
-	run(t, 3, nil, func(t *testing.T, c *cluster) {
-		n, ended := c.nodes[0], make(chan error)
-		c.set(stalled, 2, 3)
-		go func() {
-			_, err := n.put("k", "v", "")
-			ended <- err
-		}()
-		time.Sleep(100 * time.Millisecond)
-		if n.coord.Quiet("default") || !n.coord.Quiet("other") {
-			t.Error("during a write, only the other namespaces should be quiet")
-		}
-		if err := <-ended; err != nil || !n.coord.Quiet("default") {
-			t.Errorf("after the write: %v", err)
 		}
 	})
 }

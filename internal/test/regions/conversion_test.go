@@ -337,6 +337,41 @@ func TestConversionsUnderFaults(t *testing.T) {
 	})
 }
 
+// Repairs and reads meet replicas of the copy that differ, while its keys keep changing.
+func TestJoinsUnderFaults(t *testing.T) {
+	seeds(t, 2, func(t *testing.T, seed uint64) {
+		single(t, sim.Config{Seed: seed, Vnodes: 16}, func(t *testing.T, c *cluster) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			c.do("namespace set default --hints off")
+			c.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return time.Millisecond, 4 * time.Millisecond })
+			absent := c.nodes()[rng.IntN(3)]
+			c.Crash(absent, sim.Kill) // so the switch waits
+			time.Sleep(15 * time.Second)
+			c.do("namespace set default --conditional --wait=false")
+			for i := range 600 {
+				key := rng.IntN(40)
+				c.kvctl(fmt.Sprintf([]string{"put %d %d", "put %d 1 --ttl %dh", "ttl %d %dh", "del %[1]d", "get %[1]d -n default-next"}[rng.IntN(5)], key, 1+rng.IntN(999)))
+				if time.Sleep(100 * time.Millisecond); i == 300 {
+					c.do("operation pause " + c.lastOperation())
+					c.Start(absent)
+					time.Sleep(20 * time.Second)
+				} else if i == 500 {
+					c.do("repair start")
+				}
+			}
+			before := c.records()
+			c.do("operation resume " + c.lastOperation())
+			c.awaitOperation()
+			after := c.records()
+			for key, r := range before {
+				if r.Version.Changed = 0; !reflect.DeepEqual(after[key], r) || len(after) != len(before) {
+					t.Errorf("%+v has become %+v; %d keys of %d", r, after[key], len(after), len(before))
+				}
+			}
+		})
+	})
+}
+
 func breakOrchestrator(rng *rand.Rand, c *cluster) (mend func()) {
 	name := fmt.Sprint("orch", 1+rng.IntN(3))
 	if rng.IntN(2) == 0 {

@@ -236,6 +236,8 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"floor-ignored", "a request from before a conversion counts again", "regions", "TestARepeatedRequestDoesNotCountAgain"},
 	{"moment-before-horizon", "a copy counts as a moment although its scan is ahead of the feed", "regions", "TestPromotionAndTheReturnOfThePrimary"},
 	{"copy-skips-expiries", "a copy keeps an expiry that has changed", "regions", "TestChangesAfterTheScan"},
+	{"join-skips-expiries", "a copy that is joined keeps an expiry that has changed", "coordinator", "TestNoRoundRunsAmongJoins"},
+	{"round-among-joins", "a round runs in a copy that is joined", "coordinator", "TestNoRoundRunsAmongJoins"},
 	{"copy-before-checkpoint", "a copier writes before its position in the feed is agreed on", "regions", "TestChangesBeforeTheFirstCheckpoint"},
 	{"copy-swept", "the sweeper deletes pages in a copy", "regions", "TestChangesAfterTheScan"},
 	{"copier-without-term", "a copier that was replaced continues to write", "coordinator", "TestOnlyTheCopierOfTheTermWrites"},

@@ -1,0 +1,84 @@
+package coordinator_test
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
+)
+
+// A copier that was paused, and has been replaced meanwhile, must not bring back what its successor has deleted.
+func TestOnlyTheCopierOfTheTermWrites(t *testing.T) {
+	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		ns := *c.state.Topology.Namespace("default")
+		ns.CopierTerm = 7
+		c.apply(&topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns.Proto()}}})
+		c.publish()
+		copyIn := func(term uint64, value string) error {
+			rec := record.Record{Version: rowAt(ago(time.Second), "").Version, Kind: record.Value, Payload: []byte(value)}
+			return c.nodes[0].coord.Copy(t.Context(), ns.ID, term, []coordinator.CopiedRecord{{Key: []byte("k"), Record: rec}}, false)
+		}
+		if err := copyIn(7, "new"); err != nil {
+			t.Fatal(err)
+		}
+		wantError(t, copyIn(6, "old"), codes.Aborted, kverror.ReasonNamespaceChanged)
+		c.nodes[1].wantValue("k", "new")
+	})
+}
+
+func TestANodeIsNotQuietDuringAWrite(t *testing.T) {
+	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		n, ended := c.nodes[0], make(chan error)
+		c.set(stalled, 2, 3)
+		go func() {
+			_, err := n.put("k", "v", "")
+			ended <- err
+		}()
+		time.Sleep(100 * time.Millisecond)
+		if n.coord.Quiet("default") || !n.coord.Quiet("other") {
+			t.Error("during a write, only the other namespaces should be quiet")
+		}
+		if err := <-ended; err != nil || !n.coord.Quiet("default") {
+			t.Errorf("after the write: %v", err)
+		}
+	})
+}
+
+// The changes of a source arrive seconds after they were made, so they would lose against the ballot of any round.
+func TestNoRoundRunsAmongJoins(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		n, target := c.nodes[0], *c.state.Topology.Namespace("default")
+		source := target
+		source.ID, source.Name, source.Conditional, source.OneRoundTrip = 2, "source", false, false
+		c.createNamespace(source)
+		target.Replaces = source.ID
+		c.apply(&topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: target.Proto()}}})
+		c.publish()
+		for i, node := range c.nodes {
+			node.plant("k", rowAt(ago(time.Duration(9-i)*time.Second), "old"))
+		}
+		_, err := n.get("k", nil)
+		wantError(t, err, codes.Unavailable, kverror.ReasonNotReady)
+		greatest := c.nodes[2].own("k").Version
+		if err := n.coord.Settle(t.Context(), target.ID, [][]byte{[]byte("k")}, []record.Version{greatest}, 1, 2); err != nil || n.own("k").Version != greatest {
+			t.Fatalf("a repair has left %v of %v: %v", n.own("k").Version, greatest, err)
+		}
+
+		written := record.Record{Version: rowAt(ago(5*time.Second), "").Version, Kind: record.Value, Payload: []byte("new")}
+		shortened, _ := written.Expiring(ago(-time.Hour).Millis(), ago(time.Second).Millis())
+		for _, rec := range []record.Record{written, shortened, written} {
+			if err := n.coord.Copy(t.Context(), target.ID, 0, []coordinator.CopiedRecord{{Key: []byte("k"), Record: rec}}, false); err != nil {
+				t.Fatal(err)
+			}
+		}
+		n.wantValue("k", "new")
+		if got := n.own("k"); got.Written() != written.Version || got.ExpiresAt != shortened.ExpiresAt {
+			t.Errorf("the copy has version %v and expiry %d, want %v and %d", got.Written(), got.ExpiresAt, written.Version, shortened.ExpiresAt)
+		}
+	})
+}
