@@ -195,9 +195,9 @@ func (f *forecast) samples() bool { return f.old.HasHeads() && f.wanted.Partitio
 
 // times returns how long the conversion takes on an idle cluster, and on a busy one. The factors were measured against a scan.
 func (f *forecast) times() (idle, busy time.Duration) {
-	const switchTime, writeFactor, roundTime, restFactor = 8 * time.Second, 4, 200 * time.Microsecond, 9
+	const switchTime, writeFactor, roundTime, restFactor = 8 * time.Second, 4, 200 * time.Microsecond, 12
 	work := writeFactor * f.scanTook
-	if f.wanted.Conditional && !f.wanted.HasHeads() {
+	if f.old.Conditional && !f.wanted.HasHeads() { // the records of a plain one need no rounds
 		work += time.Duration(f.records) * roundTime
 	}
 	return (switchTime + work).Round(time.Second), (switchTime + restFactor*work).Round(time.Second)
