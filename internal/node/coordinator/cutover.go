@@ -144,7 +144,7 @@ type CopiedRecord struct {
 
 // Copy stores records with their versions, unless the namespace has later ones, or another term by now (rule 8). Each key may occur once.
 // Those of a partition take effect together. fresh says that no client has read the namespace yet. Rows are then stored without rounds,
-// and may lose against older versions that rounds have written.
+// and may lose against older versions that rounds have written. A target that is filled by joins never has rounds (rule 16).
 func (c *Coordinator) Copy(ctx context.Context, namespace uint32, term uint64, records []CopiedRecord, fresh bool) error {
 	r, latest := c.ownGoroutine(ctx), hlc.Timestamp(0)
 	for i := range records {
