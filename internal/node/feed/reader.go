@@ -26,6 +26,9 @@ const (
 	closedOnlyFor  = 10 * time.Second
 	logCallTimeout = 5 * time.Second
 	retryBackoff   = 250 * time.Millisecond
+	// gatherInterval is how long rows gather in a log while nobody needs them before they are closed. A call for each would take as many
+	// messages as its write has.
+	gatherInterval = 50 * time.Millisecond
 )
 
 // pageBytes is what one node is asked for.
@@ -57,6 +60,8 @@ type reader struct {
 	// follow says that rows are read as they arrive, and not only once they are closed. It does not hold before followAgainAt.
 	follow        bool
 	followAgainAt time.Time
+	// gathers says that it follows with pauses of gatherInterval.
+	gathers bool
 
 	position
 	// fresh says that the position has no baseline from the logs yet, and is not closed yet.
@@ -125,6 +130,17 @@ func (r *reader) untilNextClose() time.Duration {
 	return step - time.Duration(r.cfg.Clock.Now()%step.Milliseconds())*time.Millisecond
 }
 
+// untilNextPoll returns how long it is until a node may have to be asked.
+func (r *reader) untilNextPoll() time.Duration {
+	wait := min(r.untilNextClose(), retryBackoff)
+	for _, s := range r.byNode {
+		if s.asked.IsZero() && !s.next.IsZero() {
+			wait = min(wait, time.Until(s.next))
+		}
+	}
+	return wait
+}
+
 // next returns once there are changes or the position has moved, or at a deadline. Errors are errReplaced, a gapError, or that of ctx.
 func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error) {
 	timer := time.NewTimer(0)
@@ -146,7 +162,7 @@ func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error
 		if again {
 			continue
 		}
-		timer.Reset(min(r.untilNextClose(), retryBackoff, time.Until(deadline)))
+		timer.Reset(min(r.untilNextPoll(), time.Until(deadline)))
 		select {
 		case <-ctx.Done():
 			return b, ctx.Err()
@@ -204,6 +220,7 @@ func (r *reader) pollSources() {
 		if !s.asked.IsZero() || now.Before(s.next) {
 			continue
 		}
+		s.next = time.Time{}
 		op := &replicav1.Changes{
 			Namespace: r.namespace.ID, Vnodes: s.vnodes, OtherVnodes: s.moving, Start: r.keys.start, End: r.keys.end, KeysOnly: r.keysOnly,
 			After: uint64(max(s.through, r.read)), Close: uint64(closing), LimitBytes: pageBytes, SkippedSites: r.keys.skippedSites,
@@ -284,6 +301,9 @@ func (r *reader) handleReply(ctx context.Context, a reply) {
 		s.through, s.followCursor = cut, 0
 	default:
 		s.through, s.unread = s.closed, cut
+	}
+	if r.gathers && a.call.GetWaitMs() > 0 && s.through >= r.targetClosedTimestamp(r.namespace) {
+		s.next = time.Now().Add(min(gatherInterval, r.untilNextClose()))
 	}
 }
 

@@ -17,6 +17,7 @@ const sharedRetention = 15 * time.Second
 // sharedReader reads the log of a namespace as it is written, once for all watches of this node that have caught up. It never waits for
 // them.
 type sharedReader struct {
+	key    sharedKey
 	cancel context.CancelFunc
 	// users is guarded by the lock of the service.
 	users int
@@ -49,7 +50,8 @@ type sharedBatch struct {
 
 type sharedKey struct {
 	origin
-	preview bool
+	// gathers is for ordered watches that have a position. One from now would take the rows that have gathered for later ones.
+	preview, gathers bool
 }
 
 // acquireShared returns the shared reader of a log, and starts it if necessary. releaseShared must be called.
@@ -59,14 +61,14 @@ func (s *Service) acquireShared(o sharedKey, ns *topology.Namespace) *sharedRead
 	t := s.mu.shared[o]
 	if t == nil {
 		ctx, cancel := context.WithCancel(context.Background())
-		t = &sharedReader{cancel: cancel}
+		t = &sharedReader{key: o, cancel: cancel}
 		t.mu.first, t.mu.changed = 1, make(chan struct{})
 		r := s.freshReader(o.origin, ns, selection{})
-		r.follow, r.preview = true, o.preview
+		r.follow, r.preview, r.gathers = true, o.preview, o.gathers
 		s.mu.shared[o] = t
 		s.running.Go(func() {
 			t.run(ctx, r)
-			s.forgetShared(o, t)
+			s.forgetShared(t)
 			t.update(func() { t.mu.ended = true })
 		})
 	}
@@ -74,22 +76,22 @@ func (s *Service) acquireShared(o sharedKey, ns *topology.Namespace) *sharedRead
 	return t
 }
 
-func (s *Service) releaseShared(o sharedKey, t *sharedReader) {
+func (s *Service) releaseShared(t *sharedReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.users--; t.users == 0 {
 		t.cancel()
-		if s.mu.shared[o] == t {
-			delete(s.mu.shared, o)
+		if s.mu.shared[t.key] == t {
+			delete(s.mu.shared, t.key)
 		}
 	}
 }
 
-func (s *Service) forgetShared(o sharedKey, t *sharedReader) {
+func (s *Service) forgetShared(t *sharedReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.shared[o] == t {
-		delete(s.mu.shared, o)
+	if s.mu.shared[t.key] == t {
+		delete(s.mu.shared, t.key)
 	}
 }
 

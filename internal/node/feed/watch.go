@@ -237,7 +237,7 @@ func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 	asked := w.now()
 	for {
 		if w.shared == nil {
-			w.shared = w.acquireShared(w.sharedKey(), ns)
+			w.shared = w.acquireShared(w.sharedKey(false), ns)
 		}
 		state, changed, ok := w.shared.state()
 		if state.needsPreview {
@@ -267,11 +267,13 @@ func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 	}
 }
 
-func (w *watch) sharedKey() sharedKey { return sharedKey{w.origin, w.preview != nil} }
+func (w *watch) sharedKey(gathers bool) sharedKey {
+	return sharedKey{w.origin, w.preview != nil, gathers}
+}
 
 func (w *watch) detach() {
 	if w.shared != nil {
-		w.releaseShared(w.sharedKey(), w.shared)
+		w.releaseShared(w.shared)
 		w.shared = nil
 	}
 }
@@ -323,7 +325,7 @@ func (w *watch) attach(ns *topology.Namespace) cursor {
 		return cursor{}
 	}
 	if w.shared == nil {
-		w.shared = w.acquireShared(w.sharedKey(), ns)
+		w.shared = w.acquireShared(w.sharedKey(w.inOrder), ns)
 	}
 	if s := w.shared.cursorAt(w.position, w.inOrder); !w.shared.placedEarlier(w.watermark) {
 		return s

@@ -35,6 +35,36 @@ func TestAsItHappensAndInOrder(t *testing.T) {
 	})
 }
 
+// A call for each write would double the messages of a namespace that is only archived or copied.
+func TestOrderedWatchesLetRowsGather(t *testing.T) {
+	bothKinds(t, func(c *cluster) {
+		const writes = 500
+		calls := func() int {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return c.calls
+		}
+		ordered := c.watch(&kvv1.WatchRequest{InOrder: true})
+		ordered.want(settle, "")
+		ordered = c.watch(&kvv1.WatchRequest{InOrder: true, Token: ordered.stop()})
+		ordered.want(settle, "")
+		var want []string
+		before := calls()
+		for i := range writes {
+			c.put(fmt.Sprint(i), "v")
+			want = append(want, fmt.Sprint(i, "=v"))
+			time.Sleep(2 * time.Millisecond)
+		}
+		if made := calls() - before; made > writes/5 {
+			c.Errorf("%d writes have caused %d calls for logs", writes, made)
+		}
+		prompt := c.watch(&kvv1.WatchRequest{})
+		c.put("k", "1", "k", "2")
+		prompt.want(0, "k=1 k=2")
+		ordered.want(settle, strings.Join(want, " ")+" k=1 k=2")
+	})
+}
+
 // A node that is down delays no change, also for a watch that resumes meanwhile.
 func TestPromptWhileANodeIsDown(t *testing.T) {
 	bothKinds(t, func(c *cluster) {
