@@ -21,7 +21,7 @@ const (
 	limitsInterval = 10 * time.Second
 )
 
-// tuner tells the Go runtime how many processors (GOMAXPROCS) and how much memory (GOMEMLIMIT) it may use, unless the
+// tuner tells the Go runtime how many processors (GOMAXPROCS) and how much memory (GOMEMLIMIT, GOGC) it may use, unless the
 // environment does. A process has only one: the runtime no longer follows the limits of the process once the number of
 // processors has been set, and two tuners would undo each other's changes.
 type tuner struct {
@@ -31,9 +31,12 @@ type tuner struct {
 	background *background.Tasks
 	// diskWaits is the time that system calls on files have taken, in nanoseconds.
 	diskWaits atomic.Int64
-	// setsProcessors and setsMemory are false if the environment sets the limit.
-	setsProcessors, setsMemory bool
-	processors                 processors
+	// setsProcessors, setsMemory and setsHeadroom are false if the environment sets the limit.
+	setsProcessors, setsMemory, setsHeadroom bool
+	headroom                                 headroom
+	// heapLimit is the limit of Go's memory.
+	heapLimit  int64
+	processors processors
 	// cpuTime returns the CPU time that the process has used.
 	cpuTime func() time.Duration
 }
@@ -41,7 +44,8 @@ type tuner struct {
 func newTuner(offHeap uint64) *tuner {
 	return &tuner{
 		offHeap: offHeap, background: background.NewTasks(), cpuTime: cpuTime,
-		setsProcessors: os.Getenv("GOMAXPROCS") == "", setsMemory: os.Getenv("GOMEMLIMIT") == "",
+		setsProcessors: os.Getenv("GOMAXPROCS") == "", setsMemory: os.Getenv("GOMEMLIMIT") == "", setsHeadroom: os.Getenv("GOGC") == "",
+		headroom: headroom{percent: usualPercent},
 	}
 }
 
@@ -50,6 +54,18 @@ func (t *tuner) follow(l cgroup.Limits) {
 	t.processors.allow(l.Cores)
 	if limit := heapLimit(l.MemoryBytes, t.offHeap); t.setsMemory && limit != debug.SetMemoryLimit(-1) {
 		debug.SetMemoryLimit(limit)
+	}
+	t.heapLimit = debug.SetMemoryLimit(-1)
+}
+
+// adaptHeadroom is called after each sample, with its length.
+func (t *tuner) adaptHeadroom(since time.Duration) {
+	if !t.setsHeadroom {
+		return
+	}
+	allocated, live := heapUse()
+	if was := t.headroom.percent; t.headroom.next(allocated, live, t.heapLimit, since) != was {
+		debug.SetGCPercent(t.headroom.percent)
 	}
 }
 
@@ -82,6 +98,7 @@ func (t *tuner) run(ctx context.Context) {
 		}
 		since := float64(now.Sub(began))
 		set(t.processors.next(float64(used-before)/since, float64(waits-waited)/since, t.background.TakePeak()))
+		t.adaptHeadroom(now.Sub(began))
 		began, before, waited = now, used, waits
 	}
 }
