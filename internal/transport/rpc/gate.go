@@ -25,6 +25,9 @@ const (
 	gateDeadline = 10 * time.Second
 	// gateQueue bounds how many calls wait.
 	gateQueue = 256
+	// taskBytes of admitted calls count as one long computation. Most calls wait for others, and a processor for each of them would make
+	// every garbage collection wait for dozens of threads.
+	taskBytes = 8 << 20
 )
 
 // gate is the admission control for large calls: it admits them before any of their bytes are sent. The zero value is ready to use.
@@ -33,7 +36,22 @@ type gate struct {
 	room    *semaphore.Weighted // of gateBytes
 	waiting atomic.Int64
 	// inside counts the admitted calls, unless it is nil.
-	inside *background.Tasks
+	inside   *background.Tasks
+	admitted struct {
+		sync.Mutex
+		calls, bytes, tasks int64
+	}
+}
+
+// count notes that calls were admitted, or have left.
+func (g *gate) count(calls, bytes int64) {
+	a := &g.admitted
+	a.Lock()
+	defer a.Unlock()
+	a.calls, a.bytes = a.calls+calls, a.bytes+bytes
+	tasks := min(a.calls, (a.bytes+taskBytes-1)/taskBytes)
+	g.inside.Add(int(tasks - a.tasks))
+	a.tasks = tasks
 }
 
 // announced returns the size of the large call that a stream was opened for, or 0 for other streams.
@@ -77,10 +95,10 @@ func (g *gate) admit(ctx context.Context, size int64) (leave func(), _ error) {
 	if g.room.Acquire(short, size) != nil {
 		return nil, g.full(gateBytes, "it receives at most %d MiB of large values at once, and had no room within %s", gateBytes>>20, wait.Round(time.Millisecond))
 	}
-	g.inside.Add(1)
+	g.count(1, size)
 	// A caller that stops sending keeps its room no longer than a slow one would.
 	release := sync.OnceFunc(func() {
-		g.inside.Add(-1)
+		g.count(-1, -size)
 		g.room.Release(size)
 	})
 	late := time.AfterFunc(time.Second+TransferTime(size), release)
