@@ -25,7 +25,7 @@ const (
 	maxCapacity   = 1 << 20
 	// At the least capacity, the pause grows by pauseUp in each period above pauseDelay, up to maxPause, and shrinks by pauseDown in the
 	// others. So one period in eight is above: it is those that make a neighbour's p99.
-	pauseDelay                   = 8 * time.Millisecond
+	pauseDelay                   = 10 * time.Millisecond
 	pauseUp, pauseDown, maxPause = 21, 3, 399
 	// baseMemory is for how long the least delay counts as the base delay.
 	baseMemory = time.Minute

@@ -97,7 +97,7 @@ func (w *Window) Slice() int64 {
 	if !w.Active() {
 		return maxCapacity
 	}
-	return 2 * w.control.capacity.Load()
+	return w.control.capacity.Load() * 3 / 2
 }
 
 // Release is Leave for a request that has been served for some time. One large request at a time may be enough to keep a node busy without
