@@ -47,8 +47,13 @@ func BusiestNamespaces(t *topology.Topology, reports []*adminv1.NamespaceUse, li
 	})
 }
 
-// Slow requests are worth a word if a minute has had leastSlow, and they are one in slowShare.
-const leastSlow, slowShare = 10, 100
+const leastSlow, slowShare, fewSlow = 10, 100, 3
+
+// suffers reports whether the slow requests of a minute are worth a word. The slower they are, the fewer a client can make, so a few
+// count if they are half of all.
+func suffers(u *adminv1.NamespaceUse) bool {
+	return u.Slow >= leastSlow && u.Slow*slowShare >= u.Requests || u.Slow >= fewSlow && 2*u.Slow >= u.Requests
+}
 
 // troubleDoc is what the users of a namespace suffer from although its replicas work. The counts are of the last minute.
 type troubleDoc struct {
@@ -71,7 +76,7 @@ func (v *Cluster) troubles() (out []troubleDoc) {
 			continue
 		}
 		d := troubleDoc{Aborted: u.Aborted, Limited: u.Limited}
-		if u.Slow >= leastSlow && u.Slow*slowShare >= u.Requests {
+		if suffers(u) {
 			d.Slow = u.Slow
 		}
 		if ns.Limits.Near(u.SizeBytes) {

@@ -21,3 +21,20 @@ func TestOrderOfCauses(t *testing.T) {
 		}
 	}
 }
+
+func TestWhichSlowRequestsHealthNames(t *testing.T) {
+	for name, c := range map[string]struct {
+		slow, requests uint64
+		want           bool
+	}{
+		"one in a hundred":         {10, 1000, true},
+		"fewer":                    {10, 1001, false},
+		"a few among quick ones":   {9, 100, false},
+		"all that one client made": {3, 3, true},
+		"the first ones":           {2, 2, false},
+	} {
+		if got := suffers(&adminv1.NamespaceUse{Slow: c.slow, Requests: c.requests}); got != c.want {
+			t.Errorf("%s: %d slow requests of %d are named: %t", name, c.slow, c.requests, got)
+		}
+	}
+}
