@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -201,8 +203,14 @@ func TestTokensRiseAfterAPromotion(t *testing.T) {
 	})
 }
 
-// The site is lost, and the standby's cluster loses power, while copiers are in the middle of transactions.
+// The site is lost, and the standby's cluster loses power, while copiers are in the middle of transactions. A write that one replica has
+// may be gone afterwards, and one that two have stays, although the copier has not heard so yet.
 func TestPromotionAfterAPowerCut(t *testing.T) {
+	t.Run("one replica has a write", func(t *testing.T) { promoteAfterAPowerCut(t, 1) })
+	t.Run("two replicas have it", func(t *testing.T) { promoteAfterAPowerCut(t, 2) })
+}
+
+func promoteAfterAPowerCut(t *testing.T, holders int) {
 	pair(t, func(t *testing.T, eu, us *cluster) {
 		var shops []*shop
 		for i := range 4 {
@@ -222,12 +230,22 @@ func TestPromotionAfterAPowerCut(t *testing.T) {
 			return time.Millisecond, 0
 		})
 		time.Sleep(10 * time.Second)
-		counter := func() string { // of one replica, so that it is seen before the step has ended
-			v, err := us.client.Get(t.Context(), []byte("counter"), shops[0].in, client.R("one"))
-			if err != nil {
-				t.Fatal(err)
+		replicas := topology.Convert(us.nodes(), us.ClientOf)
+		for _, replica := range replicas {
+			defer replica.Close()
+		}
+		counter := func() int {
+			var counts []int
+			for _, replica := range replicas {
+				v, err := replica.Get(t.Context(), []byte("counter"), shops[0].in, client.R("one"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				n, _ := strconv.Atoi(string(v.Value))
+				counts = append(counts, n)
 			}
-			return string(v.Value)
+			slices.Sort(counts)
+			return counts[len(counts)-holders]
 		}
 		for before, began := counter(), time.Now(); counter() == before; {
 			if time.Since(began) > time.Minute {
