@@ -241,7 +241,10 @@ func promoteAfterAPowerCut(t *testing.T, holders int) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				n, _ := strconv.Atoi(string(v.Value))
+				n, err := strconv.Atoi(string(v.Value))
+				if err != nil {
+					t.Fatal(err)
+				}
 				counts = append(counts, n)
 			}
 			slices.Sort(counts)
