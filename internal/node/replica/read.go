@@ -144,7 +144,7 @@ func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, e
 		keys := storage.Range{Place: storage.Place{Namespace: op.GetNamespace(), Vnode: vnodes[0]}, Start: op.GetStart(), End: op.GetEnd(), Reverse: op.GetReverse()}
 		err = f.cfg.Store.ScanRange(keys, func(key, rec []byte) bool { return visit(vnodes[0], key, rec) })
 	} else {
-		err = f.cfg.Store.Scan(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), visit)
+		err = f.cfg.Store.ScanFew(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), l.limit+1, visit) // one more shows that it is truncated
 	}
 	if err = errors.Join(err, l.err, f.cfg.Store.Quarantines.Check(quarantines, op.GetNamespace(), vnodes...)); err != nil {
 		return nil, err

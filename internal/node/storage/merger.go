@@ -62,7 +62,7 @@ func (m *vnodeMerger) visit(task *background.Task, f func(vnode uint32, key, rec
 // iterator until its key is the next one.
 //
 // A short scan needs one record of most vnodes, or none, and opening an iterator costs several times as much as a seek. So all cursors
-// begin parked, with a copy of their first record.
+// begin parked, and those that are likely to be visited have a copy of their first record.
 type cursor struct {
 	vnode uint32
 	iter  *pebble.Iterator
@@ -116,6 +116,9 @@ type vnodeMerger struct {
 	cursors []*cursor
 	// scout finds the first records of all vnodes. It has limits instead of bounds for each, which would make it search every level again.
 	scout *pebble.Iterator
+	// least has the least first keys so far, in order, and as many as records are expected to be visited.
+	least    [][]byte
+	expected int
 	// Cursors and their bytes are cut from larger allocations.
 	spare []cursor
 	arena []byte
@@ -124,7 +127,7 @@ type vnodeMerger struct {
 var mergers = sync.Pool{New: func() any { return &vnodeMerger{} }}
 
 // newMerger returns a merger for some vnodes of a namespace. close must be called.
-func newMerger(base *pebble.Iterator, namespace uint32, vnodes []uint32) (*vnodeMerger, error) {
+func newMerger(base *pebble.Iterator, namespace uint32, vnodes []uint32, expected int) (*vnodeMerger, error) {
 	lower, _ := recordRange(Place{namespace, slices.Min(vnodes)}, nil, nil)
 	_, upper := recordRange(Place{namespace, slices.Max(vnodes)}, nil, nil)
 	scout, err := base.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{LowerBound: lower, UpperBound: upper}})
@@ -133,6 +136,7 @@ func newMerger(base *pebble.Iterator, namespace uint32, vnodes []uint32) (*vnode
 	}
 	m := mergers.Get().(*vnodeMerger)
 	m.base, m.scout, m.spare = base, scout, slices.Grow(m.spare, len(vnodes))[:len(vnodes)]
+	m.expected = expected
 	return m, nil
 }
 
@@ -156,12 +160,25 @@ func (m *vnodeMerger) add(namespace, vnode uint32, start, end []byte) error {
 	}
 	c.vnode, c.upper, c.from = vnode, upper, m.copyOf(it.Key())
 	c.key, m.cursors = c.from[placeKeyLen:], append(m.cursors, c)
-	if value := it.LazyValue(); value.Fetcher == nil && value.Len() <= copiedValueBytes {
+	if value := it.LazyValue(); value.Fetcher == nil && value.Len() <= copiedValueBytes && m.mayVisit(c.key) {
 		if c.value, c.from = m.copyOf(value.ValueOrHandle), nil; within(it.NextWithLimit(upper)) {
 			c.from = m.copyOf(it.Key())
 		}
 	}
 	return it.Error()
+}
+
+// mayVisit notes the first key of a vnode, and reports whether fewer keys than expected are known to precede it.
+func (m *vnodeMerger) mayVisit(key []byte) bool {
+	if m.expected >= len(m.spare) {
+		return true
+	}
+	at, _ := slices.BinarySearchFunc(m.least, key, bytes.Compare)
+	if at >= m.expected {
+		return false
+	}
+	m.least = slices.Insert(m.least[:min(len(m.least), m.expected-1)], at, key)
+	return true
 }
 
 func (m *vnodeMerger) copyOf(b []byte) []byte {
@@ -180,7 +197,8 @@ func (m *vnodeMerger) close() {
 		}
 	}
 	clear(m.spare)
-	*m = vnodeMerger{cursors: m.cursors[:0], spare: m.spare[:0], arena: m.arena[:0]}
+	clear(m.least)
+	*m = vnodeMerger{cursors: m.cursors[:0], spare: m.spare[:0], least: m.least[:0], arena: m.arena[:0]}
 	mergers.Put(m)
 }
 

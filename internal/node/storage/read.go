@@ -158,6 +158,11 @@ func (c *Config) scanLimit() int64 { return max(c.CacheBytes/iteratorBytes, 256)
 // is visited. The slices are valid during the visit only. It waits while other scans read too
 // many vnodes.
 func (s *Store) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit func(vnode uint32, key, rec []byte) bool) error {
+	return s.ScanFew(namespace, vnodes, start, end, len(vnodes), visit)
+}
+
+// ScanFew is Scan for a caller that expects to visit only some records. It may visit more.
+func (s *Store) ScanFew(namespace uint32, vnodes []uint32, start, end []byte, expected int, visit func(vnode uint32, key, rec []byte) bool) error {
 	if len(vnodes) == 0 {
 		return nil
 	}
@@ -171,7 +176,7 @@ func (s *Store) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit
 		return err
 	}
 	defer moment.Close()
-	return moment.Scan(namespace, vnodes, start, end, visit)
+	return moment.scan(namespace, vnodes, start, end, expected, visit)
 }
 
 // Range is a range of the keys of one place. An empty End means no end.
@@ -269,10 +274,14 @@ func (s *Snapshot) Close() {
 
 // Scan is Store.Scan at the moment of the snapshot.
 func (s *Snapshot) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit func(vnode uint32, key, rec []byte) bool) error {
+	return s.scan(namespace, vnodes, start, end, len(vnodes), visit)
+}
+
+func (s *Snapshot) scan(namespace uint32, vnodes []uint32, start, end []byte, expected int, visit func(vnode uint32, key, rec []byte) bool) error {
 	if len(vnodes) == 0 {
 		return nil
 	}
-	m, err := newMerger(s.base, namespace, vnodes)
+	m, err := newMerger(s.base, namespace, vnodes, expected)
 	if err != nil {
 		return readError(err)
 	}

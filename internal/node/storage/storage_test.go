@@ -139,8 +139,8 @@ func TestScanMergesVnodesInKeyOrder(t *testing.T) {
 		put(t, s, Write{Namespace: 1, Vnode: uint32(i % 4), Key: fmt.Appendf(nil, "k%02d", i), Record: value(uint64(i+1), "x")})
 	}
 	put(t, s, Write{Namespace: 2, Vnode: 0, Key: []byte("k05"), Record: value(1, "other namespace")})
-	scan := func(vnodes []uint32, start, end string, most int) (keys []string) {
-		err := s.Scan(1, vnodes, []byte(start), []byte(end), func(v uint32, key, rec []byte) bool {
+	scan := func(vnodes []uint32, start, end string, expected, most int) (keys []string) {
+		err := s.ScanFew(1, vnodes, []byte(start), []byte(end), expected, func(v uint32, key, rec []byte) bool {
 			if len(keys) == most {
 				return false
 			}
@@ -166,8 +166,10 @@ func TestScanMergesVnodesInKeyOrder(t *testing.T) {
 		{[]uint32{9}, "", "", 99, ""},
 		{nil, "", "", 99, ""},
 	} {
-		if got := strings.Join(scan(tc.vnodes, tc.start, tc.end, tc.most), " "); got != tc.want {
-			t.Errorf("vnodes %v from %q to %q: %q, want %q", tc.vnodes, tc.start, tc.end, got, tc.want)
+		for expected := range len(tc.vnodes) + 1 {
+			if got := strings.Join(scan(tc.vnodes, tc.start, tc.end, expected, tc.most), " "); got != tc.want {
+				t.Errorf("vnodes %v from %q to %q, %d expected: %q, want %q", tc.vnodes, tc.start, tc.end, expected, got, tc.want)
+			}
 		}
 	}
 }
