@@ -29,6 +29,7 @@ func (s *Store) Header(namespace, vnode uint32, key []byte) ([]byte, error) {
 func (s *Store) read(namespace, vnode uint32, key []byte, headerOnly bool) ([]byte, error) {
 	var scratch [128]byte
 	k := newStoreKey(appendRecordKey(scratch[:0], namespace, vnode, key))
+	s.latches.unread.read(namespace)
 	st := s.latches.at(k)
 	value, unsynced := s.cached(st, k, headerOnly)
 	var err error
@@ -75,6 +76,7 @@ func (s *Store) CachedHeader(namespace, vnode uint32, key []byte) []byte {
 func (s *Store) readCached(namespace, vnode uint32, key []byte, headerOnly bool) []byte {
 	var scratch [128]byte
 	k := newStoreKey(appendRecordKey(scratch[:0], namespace, vnode, key))
+	s.latches.unread.read(namespace)
 	rec, unsynced := s.cached(s.latches.at(k), k, headerOnly)
 	if rec == nil || unsynced != nil || s.failure() != nil {
 		return nil

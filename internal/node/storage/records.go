@@ -2,6 +2,7 @@ package storage
 
 import (
 	"hash/maphash"
+	"sync/atomic"
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -93,6 +94,28 @@ func (c *recordCache) remove(key []byte) {
 		c.bytes -= cachedSize(key, r.encoded)
 		c.clockCache.remove(key)
 	}
+}
+
+// maxUnreadWrites is after how many writes without a read a namespace no longer gets its writes cached.
+const maxUnreadWrites = 4096
+
+// unreadWrites counts the writes of each namespace since its last read. The records of one that is only written, such as a log, would take
+// the room of others, and the garbage collector would visit them again and again. Namespaces may share a count.
+type unreadWrites [256]atomic.Uint32
+
+func (u *unreadWrites) of(namespace uint32) *atomic.Uint32 { return &u[namespace%uint32(len(u))] }
+
+// read reads before it writes, since all processors share the count.
+func (u *unreadWrites) read(namespace uint32) {
+	if n := u.of(namespace); n.Load() != 0 {
+		n.Store(0)
+	}
+}
+
+// written counts a write, and reports whether the namespace is only written.
+func (u *unreadWrites) written(namespace uint32) bool {
+	n := u.of(namespace)
+	return n.Load() >= maxUnreadWrites || n.Add(1) >= maxUnreadWrites
 }
 
 // ExtendRecordCache lets the cache of records exceed Config.RecordCacheBytes by some bytes, and evicts what no longer fits. If they are

@@ -260,3 +260,26 @@ func TestAFullCacheAdmitsARecordAtItsSecondRead(t *testing.T) {
 		}
 	}
 }
+
+func TestWritesAreCachedOnlyWhileTheirNamespaceIsRead(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	now := uint64(0)
+	firstHand := func(namespace uint32, key string) Write {
+		now++
+		return Write{Namespace: namespace, Vnode: 7, Key: []byte(key), Record: value(now, "x"), FirstHand: true}
+	}
+	cachesWrites := func(namespace uint32) bool { // and reads
+		w := firstHand(namespace, fmt.Sprint("new", now))
+		put(t, s, w)
+		return s.Cached(namespace, 7, w.Key) != nil
+	}
+	var unread []Write
+	for range maxUnreadWrites {
+		unread = append(unread, firstHand(1, "log"))
+	}
+	put(t, s, unread...)
+	if other, before, after := cachesWrites(2), cachesWrites(1), cachesWrites(1); !other || before || !after {
+		t.Errorf("writes are cached: %t in another namespace, %t before a read, %t after it", other, before, after)
+	}
+}

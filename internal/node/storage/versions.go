@@ -88,6 +88,7 @@ type latches struct {
 	stripes [stripes]stripe
 	// doorkeeper admits records to a cache that is full.
 	doorkeeper doorkeeper
+	unread     unreadWrites
 	// background counts the passes over many keys, after a vnode has arrived or left.
 	background *background.Tasks
 	// off lists the key ranges whose entries must not be relied on, nor any be made.
