@@ -104,3 +104,26 @@ func TestARefusalComesBeforeTheFileIsSorted(t *testing.T) {
 		}
 	})
 }
+
+func TestABatchOfUnsortedRowsHasKeysOfFewVnodes(t *testing.T) {
+	text, want := shuffledRows(2000)
+	file := clitest.File(t, text)
+	clitest.Simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, f *clitest.Cluster) {
+		sent := clitest.Requests[*kvv1.BatchRequest](f)
+		f.Run("import", file).Want(t, 0)
+		if got := f.Values("default"); !maps.Equal(got, want) {
+			t.Errorf("%d keys are stored, and not the last rows of %d", len(got), len(want))
+		}
+		top := f.Topology()
+		ns := top.Namespace("default")
+		for _, batch := range sent() {
+			vnodes := map[uint32]bool{}
+			for _, op := range batch.GetOperations() {
+				vnodes[top.VnodeOf(ns, op.GetKey())] = true
+			}
+			if lanes := top.LoadOrder(ns).Batches(); len(vnodes) > (len(top.Ring)+lanes-1)/lanes {
+				t.Errorf("a batch has keys of %d of %d vnodes, although there are %d lanes", len(vnodes), len(top.Ring), lanes)
+			}
+		}
+	})
+}

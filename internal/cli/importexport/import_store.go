@@ -181,12 +181,21 @@ func (im *importer) read(ctx context.Context, in *rowsInput) error {
 			return nil
 		}
 		select {
-		case im.lanes[it.hash%uint64(len(im.lanes))].in <- it:
+		case im.laneOf(it).in <- it:
 		case <-ctx.Done():
 			return nil
 		}
 	}
 	return nil // the cause is in ctx
+}
+
+// laneOf keeps the keys of a vnode in one lane. A batch then makes few large writes instead of hundreds of small ones. The rows of a
+// partition use all lanes, since it may be the only one.
+func (im *importer) laneOf(it item) *lane {
+	if vnode, ok := im.order.Vnode(it.Key); ok {
+		return im.lanes[int(vnode)%len(im.lanes)]
+	}
+	return im.lanes[it.hash%uint64(len(im.lanes))]
 }
 
 // showProgress counts storing a byte twice as much as reading it.

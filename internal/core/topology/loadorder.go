@@ -60,3 +60,11 @@ func (s *LoadOrder) Batches() int {
 	}
 	return min(max(least, 2*s.nodes), most)
 }
+
+// Vnode returns the vnode of a key, if the keys of the namespace are spread evenly over all vnodes. s may be nil.
+func (s *LoadOrder) Vnode(key []byte) (_ uint32, ok bool) {
+	if s == nil || s.namespace.Partition.Groups() {
+		return 0, false
+	}
+	return s.topology.VnodeOf(s.namespace, key), true
+}
