@@ -139,7 +139,7 @@ func (c *Coordinator) spares(ns *topology.Namespace) bool {
 func (a *admission) leave() {
 	c := a.run.c
 	if a.ticket.Cost() > 0 {
-		c.cfg.Window.Release(&a.ticket, time.Since(a.turn))
+		a.releaseShare()
 	}
 	if a.op == opPut {
 		c.commits.leave()

@@ -16,3 +16,9 @@ func (c *Coordinator) FillWindow(name string) (leave func()) {
 	w.Enter(ticket, ns.ID, 1<<20, nil)
 	return func() { w.Leave(ticket) }
 }
+
+// HeldInWindow returns how much of the window the namespace of a name holds.
+func (c *Coordinator) HeldInWindow(name string) int64 {
+	held, _ := c.cfg.Window.Held(c.cfg.Fence.Topology().Namespace(name).ID)
+	return held
+}

@@ -40,6 +40,8 @@ const (
 	maxTurnWait = 2 * time.Second
 	// scanCost is what a page costs besides its bytes: replicas search all their vnodes for it.
 	scanCost = 16
+	// stragglerFactor is for how many times as long as its quorum has taken a write counts as under way, at most.
+	stragglerFactor = 4
 	// evictionPoll is how often a write looks whether its namespace has made room.
 	evictionPoll = 20 * time.Millisecond
 )
@@ -146,6 +148,36 @@ func (a *admission) joinLine() bool {
 		a.inLineUntil = a.patience(time.Time{})
 	}
 	return true
+}
+
+// releaseShare gives up the place in the window. The replicas that were not needed for the quorum still have the write in their queues, and
+// the slowest one is where other namespaces wait longest. So the place is kept until they have replied, too.
+func (a *admission) releaseShare() {
+	window, w := a.run.c.cfg.Window, a.lastWrite
+	if w != nil {
+		w.mu.Lock()
+		if w.mu.Waiting > 0 {
+			w.mu.ended = window.Linger(&a.ticket, a.turn, w.stragglersDue())
+		}
+		w.mu.Unlock()
+	}
+	window.Release(&a.ticket, time.Since(a.turn))
+}
+
+// stragglersDue returns until when the write counts as under way after it has its quorum. A replica that takes longer is far away, or ill.
+// REQUIRES: w.mu is held.
+func (w *replicatedWrite) stragglersDue() time.Time { return w.sent.Add(stragglerFactor * w.mu.took) }
+
+// awaitSlice returns when a part of a batch no longer counts as under way.
+func (w *replicatedWrite) awaitSlice() {
+	w.mu.Lock()
+	until := earlier(w.stragglersDue(), w.run.deadline)
+	w.mu.Unlock()
+	w.run.spend(slowlog.Share, func() {
+		for w.awaitsReplies() && w.run.err() == nil && time.Now().Before(until) {
+			w.run.wait(until)
+		}
+	})
 }
 
 // evictionLags reports whether a namespace that evicts has so much more than its limit that writers have to slow down.

@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -39,6 +40,37 @@ func TestAWriteThatWaitsForItsShare(t *testing.T) {
 						t.Error("it was overtaken, and made twice")
 					}
 					c.nodes[2].wantValue("key", "waited")
+				})
+			})
+		}
+	}
+}
+
+// The times are virtual.
+func TestAWriteKeepsItsShareForTheSlowestReplica(t *testing.T) {
+	for name, keys := range map[string]int{"put": 0, "batch": 2, "batch in slices": 2000} {
+		for third, what := range map[way]string{slowly: "far", hanging: "hangs"} {
+			t.Run(name+"/"+what, func(t *testing.T) {
+				run(t, 3, nil, func(t *testing.T, c *cluster) {
+					c.place(1, 2, 3)
+					c.publish()
+					c.set(near, 2)
+					c.set(third, 3)
+					n, batch, began := c.nodes[0], &kvv1.BatchRequest{}, time.Now()
+					n.coord.FillWindow(topology.DefaultNamespace)()
+					for i := range keys {
+						batch.Operations = append(batch.Operations, &kvv1.BatchOperation{Key: fmt.Append(nil, i), Value: []byte("x")})
+					}
+					if keys == 0 {
+						n.mustPut("key", "x", "")
+					} else if _, err := n.coord.Coordinator.Batch(t.Context(), time.Time{}, batch); err != nil {
+						t.Fatal(err)
+					}
+					took, answered := time.Since(began), n.coord.HeldInWindow(topology.DefaultNamespace)
+					time.Sleep(time.Millisecond)
+					if later := n.coord.HeldInWindow(topology.DefaultNamespace); answered == 0 || later != 0 || took >= 100*time.Millisecond {
+						t.Errorf("it is answered after %s, holds %d then, and %d after five times the time of its quorum", took, answered, later)
+					}
 				})
 			})
 		}

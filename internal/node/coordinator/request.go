@@ -99,8 +99,9 @@ type admission struct {
 	// ticket is its place in the window since turn, if it needs one. It waits for that until inLineUntil at most.
 	ticket            fairshare.Ticket
 	turn, inLineUntil time.Time
-	// replyBytes is set by the request before it ends.
+	// replyBytes and lastWrite, which may stay nil, are set by the request before it ends.
 	replyBytes int
+	lastWrite  *replicatedWrite
 	// served is the counter of the gate that it has passed, or nil.
 	served *atomic.Int64
 }

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -108,7 +109,12 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		defer leave()
 	}
 	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(r.GetOperations())), Epoch: t.Epoch}
-	own.spent.Add(c.replicateParts(slices.Collect(maps.Values(parts))))
+	// In the order of vnodes, a replica inserts each key near the one before.
+	ordered := slices.SortedFunc(maps.Values(parts), func(a, b *batchPart) int { return cmp.Compare(a.vnode, b.vnode) })
+	own.spent.Add(c.replicateParts(ordered))
+	if last := ordered[len(ordered)-1]; last.err == nil {
+		admission.lastWrite = last.last()
+	}
 	for _, p := range parts {
 		for i, index := range p.indexes {
 			resp.Results[index] = &kvv1.BatchResult{Error: kverror.AsError(p.err).Proto()}
@@ -135,6 +141,9 @@ func (c *Coordinator) replicateParts(parts []*batchPart) *slowlog.Times {
 		}
 		if underWay -= p.cost; p.err == nil {
 			p.err = p.awaitQuorum()
+		}
+		if p.err == nil && started < len(parts) {
+			p.last().awaitSlice()
 		}
 		if p.run.spent.Sum() > longest.Sum() {
 			longest = &p.run.spent

@@ -130,7 +130,8 @@ func (w *writeRequest) execute(a *admission) error {
 	if err := w.write.awaitQuorum(); err != nil {
 		return err
 	}
-	w.receipt = w.write.last().receipt(w.version)
+	a.lastWrite = w.write.last()
+	w.receipt = a.lastWrite.receipt(w.version)
 	w.receipt.TraceId = w.write.trace.identifier()
 	if tr := w.write.trace; tr != nil {
 		tr.add(kvv1.TraceEvent_KIND_ANSWERED, "", "version %s, %d of %d slots have it", w.version, w.receipt.GetAcknowledged(), w.receipt.GetN())

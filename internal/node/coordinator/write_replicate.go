@@ -78,9 +78,11 @@ type replicatedWrite struct {
 		// acknowledgements say that the write needed. overtakenBy is the latest time of such a record.
 		overtaken   []uint32
 		overtakenBy hlc.Timestamp
-		// last is the latest target that has replied while the write was waited for, and disk what it has needed to store the records.
-		last uint64
-		disk time.Duration
+		// last is the latest target that has replied while the write was waited for. It has taken so long, and needed disk to store the records.
+		last       uint64
+		took, disk time.Duration
+		// ended, unless it is nil, is called when the write ends. It is set only while a reply is missing.
+		ended func()
 	}
 }
 
@@ -286,7 +288,7 @@ func (w *replicatedWrite) name(node uint64) string { return w.topology.NodeName(
 func (w *replicatedWrite) replied(node uint64, disk time.Duration, err error) {
 	w.mu.Lock()
 	if !w.mu.Reached() || w.isCopy(node) {
-		w.mu.last, w.mu.disk = node, disk
+		w.mu.last, w.mu.took, w.mu.disk = node, time.Since(w.sent), disk
 	}
 	if err == nil {
 		w.acknowledged(node)
@@ -410,6 +412,9 @@ func (w *replicatedWrite) targetDone() {
 // end releases what the write took.
 func (w *replicatedWrite) end() {
 	w.c.writing.Add(-w.size)
+	if w.mu.ended != nil {
+		w.mu.ended()
+	}
 	w.trace.finish()
 	w.c.background.Done()
 }

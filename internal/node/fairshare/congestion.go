@@ -20,12 +20,12 @@ const (
 	period        = 25 * time.Millisecond
 	periodSamples = 4
 	// minCapacity is so much work that requests still share commits and frames. firstCapacity is that of a window that was not in use.
-	minCapacity   = 2 * floor
+	minCapacity   = 6 * floor
 	firstCapacity = 256
 	maxCapacity   = 1 << 20
 	// At the least capacity, the pause grows by pauseUp in each period above pauseDelay, up to maxPause, and shrinks by pauseDown in the
 	// others. So one period in eight is above: it is those that make a neighbour's p99.
-	pauseDelay                   = 10 * time.Millisecond
+	pauseDelay                   = 15 * time.Millisecond
 	pauseUp, pauseDown, maxPause = 21, 3, 399
 	// baseMemory is for how long the least delay counts as the base delay.
 	baseMemory = time.Minute
@@ -120,15 +120,15 @@ func (c *congestionControl) adjust(delay time.Duration) {
 	}
 }
 
-// setPause also takes that share of the capacity away, since small requests do not pause.
+// setPause also takes a share of the capacity away, since small requests do not pause.
 func (c *congestionControl) setPause(percent int64) {
 	c.pause.Store(percent)
 	c.queue.SetCapacity(c.room())
 }
 
-// room returns the capacity without the share of the pause.
+// room returns the capacity without that share. A short pause takes none: a few slow periods cause one, and the nodes would be idle after them.
 func (c *congestionControl) room() int64 {
-	return max(c.capacity.Load()*100/(100+c.pause.Load()), floor)
+	return max(c.capacity.Load()*100/max(c.pause.Load(), 100), floor)
 }
 
 // observe returns the queueing delay of a period if the sample ends one.

@@ -92,12 +92,12 @@ func (w *Window) Modest(namespace uint32) bool {
 	return held < floor && wanted == 0
 }
 
-// Slice returns how much of its cost a request that can be divided should have under way at a time.
+// Slice returns how much of its cost a request that can be divided should have under way at a time. Its last part may exceed that.
 func (w *Window) Slice() int64 {
 	if !w.Active() {
 		return maxCapacity
 	}
-	return w.control.capacity.Load() * 3 / 2
+	return w.control.capacity.Load() * 2 / 3
 }
 
 // Release is Leave for a request that has been served for some time. One large request at a time may be enough to keep a node busy without
@@ -108,6 +108,20 @@ func (w *Window) Release(t *Ticket, served time.Duration) {
 		return
 	}
 	w.Leave(t)
+}
+
+// Linger takes over the ticket of a request that has been served since a time, and has been answered while some of its work continues. The
+// result is to be called when that has ended. The ticket is released then, or at a time, whichever comes first.
+func (w *Window) Linger(t *Ticket, since, until time.Time) (ended func()) {
+	own := *t
+	*t = Ticket{}
+	release := func() { w.Release(&own, time.Since(since)) }
+	timer := time.AfterFunc(time.Until(until), release)
+	return func() {
+		if timer.Stop() {
+			release()
+		}
+	}
 }
 
 // Tick is to be called every second.

@@ -123,7 +123,34 @@ func TestOneSlowReplicaDoesNotCount(t *testing.T) {
 	}
 }
 
-func TestAPauseLeavesSmallRequestsLessRoom(t *testing.T) {
+// The times are virtual.
+func TestRoomLingersUntilTheWorkEndsOrItsTimeIsOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := New(nil, prometheus.NewRegistry())
+		linger := func(cost int64) (ended func()) {
+			ticket := &Ticket{}
+			w.Acquire(ticket, busy.ID, cost, nil)
+			defer w.Leave(ticket)
+			return w.Linger(ticket, time.Now(), time.Now().Add(time.Second))
+		}
+		want := func(when string, cost int64) {
+			t.Helper()
+			if held, _ := w.Held(busy.ID); held != cost {
+				t.Errorf("%s, the namespace holds %d, want %d", when, held, cost)
+			}
+		}
+		quick, late := linger(1), linger(2)
+		want("after the answers", 3)
+		quick()
+		want("after the work of one", 2)
+		time.Sleep(2 * time.Second)
+		want("after the time of the other", 0)
+		late()
+		want("after its work", 0)
+	})
+}
+
+func TestALongPauseLeavesSmallRequestsLessRoom(t *testing.T) {
 	w := New(nil, prometheus.NewRegistry())
 	admitted := func() (n int) {
 		tickets := make([]Ticket, firstCapacity)
@@ -138,13 +165,16 @@ func TestAPauseLeavesSmallRequestsLessRoom(t *testing.T) {
 		return n
 	}
 	w.control.resize(minCapacity)
-	for range 10 {
+	if w.control.adjust(2 * pauseDelay); admitted() != minCapacity {
+		t.Errorf("%d requests are admitted after one slow period", admitted())
+	}
+	for range maxPause / pauseUp {
 		w.control.adjust(2 * pauseDelay)
 	}
-	if n := admitted(); n != floor || w.control.room() != floor {
+	if n := admitted(); n != minCapacity/4 || w.control.room() != minCapacity/4 {
 		t.Errorf("%d requests are admitted during a pause, and the gauge says %d", n, w.control.room())
 	}
-	for range 10 * pauseUp / pauseDown {
+	for range maxPause / pauseDown {
 		w.control.adjust(targetDelay)
 	}
 	if n := admitted(); n != minCapacity {
