@@ -274,7 +274,7 @@ func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 	// A Merge is never separated, so every compaction would copy it. A read costs less. Few writes of clients need one, but all hints and
 	// repairs would.
 	wantsSet := !latest && w.FirstHand && s.separated(encoded)
-	unread := w.FirstHand && latest && s.latches.unread.written(w.Namespace)
+	unread := w.FirstHand && latest && s.latches.unread.written(w.Namespace) && s.Disk.pacer.shared.Load()
 	if (w.Bulk || unread) && !wantsSet && !st.isCached(key) {
 		if latest {
 			st.mu.records.setHeader(k, rec)

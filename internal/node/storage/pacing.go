@@ -3,6 +3,7 @@ package storage
 import (
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -35,7 +36,9 @@ const (
 type pacer struct {
 	// changed is signalled when Pebble has begun or ended a flush or a compaction.
 	changed chan struct{}
-	mu      struct {
+	// shared is set if several namespaces have written of late.
+	shared atomic.Bool
+	mu     struct {
 		sync.Mutex
 		// behind is set while compactions or flushes are. room is the headroom if the present memtable were empty, and written what it has.
 		behind        bool
@@ -95,7 +98,8 @@ func (p *pacer) admit(namespace uint32, bytes int, now time.Time) time.Duration 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	wait := p.reserve(bytes, now)
-	if own, shared := p.reserveOwn(namespace, bytes, now); shared {
+	own, shared := p.reserveOwn(namespace, bytes, now)
+	if p.shared.Store(shared); shared {
 		wait = min(wait, own)
 	}
 	if wait < time.Millisecond { // a later commit pays for it

@@ -96,7 +96,7 @@ func (c *recordCache) remove(key []byte) {
 	}
 }
 
-// maxUnreadWrites is after how many writes without a read a namespace no longer gets its writes cached.
+// maxUnreadWrites is after how many writes without a read a namespace no longer gets its writes cached, unless it is alone.
 const maxUnreadWrites = 4096
 
 // unreadWrites counts the writes of each namespace since its last read. The records of one that is only written, such as a log, would take

@@ -261,7 +261,7 @@ func TestAFullCacheAdmitsARecordAtItsSecondRead(t *testing.T) {
 	}
 }
 
-func TestWritesAreCachedOnlyWhileTheirNamespaceIsRead(t *testing.T) {
+func TestBesideOthersWritesAreCachedOnlyWhileTheirNamespaceIsRead(t *testing.T) {
 	s := open(t, vfs.NewMem())
 	defer closeStore(t, s)
 	now := uint64(0)
@@ -277,6 +277,13 @@ func TestWritesAreCachedOnlyWhileTheirNamespaceIsRead(t *testing.T) {
 	var unread []Write
 	for range maxUnreadWrites {
 		unread = append(unread, firstHand(1, "log"))
+	}
+	if put(t, s, unread...); !cachesWrites(1) {
+		t.Error("the writes of a namespace that is alone are not cached")
+	}
+	s.Disk.pacer.shared.Store(true)
+	for i := range unread {
+		unread[i] = firstHand(1, "log")
 	}
 	put(t, s, unread...)
 	if other, before, after := cachesWrites(2), cachesWrites(1), cachesWrites(1); !other || before || !after {
