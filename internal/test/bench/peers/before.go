@@ -13,8 +13,9 @@ import (
 // versionTurn is shorter than the swings of a noisy machine, so that these hit both versions alike.
 const versionTurn = 100 * time.Millisecond
 
-// sharedFor is after how long a node no longer keeps a share for a namespace that has stopped.
-const sharedFor = 12 * time.Second
+// sharedFor is after how long a node no longer keeps a share for a namespace that has stopped: its replicas say for 10 s that they
+// are shared, and it believes them for as long again.
+const sharedFor = 22 * time.Second
 
 // versionBench compares the servers of this version with those of another one, in one region and without partitions.
 type versionBench struct {
