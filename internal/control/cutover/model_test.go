@@ -306,3 +306,90 @@ func TestModelOfJoins(t *testing.T) {
 		return explore(joins{}, func(s joins, yield func(joins)) { s.next(without, yield) }, joins.check)
 	}, map[string]string{"expiries are in the ballot": lost, "no rounds": lost})
 }
+
+// overtaking has one key of a plain source with three replicas, which is changed three times while a scan approaches it and passes it.
+// Changes are counted from 1. The copier may die at any step, and the next one continues from the checkpoint.
+type overtaking struct {
+	kinds    [4]changeKind
+	written  int8
+	replicas [3]int8
+	// expired is set once the values with an expiry are gone.
+	expired        bool
+	at, checkpoint copierPosition
+	target         joined
+}
+
+type changeKind int8
+
+const (
+	lasting changeKind = iota
+	expiring
+	deletion
+)
+
+type copierPosition struct {
+	fed     int8
+	scanned bool
+}
+
+const differs = "the target differs from the source"
+
+func (s overtaking) live(change int8) int8 {
+	if s.kinds[change] == deletion || s.kinds[change] == expiring && s.expired {
+		return 0
+	}
+	return change
+}
+
+func (s overtaking) check() string {
+	if s.at.scanned && s.at.fed == s.written && s.live(s.target.change) != s.live(s.written) {
+		return differs
+	}
+	return ""
+}
+
+func (s overtaking) next(without string, yield func(overtaking)) {
+	step := func(when bool, change func(*overtaking)) {
+		if n := s; when {
+			change(&n)
+			yield(n)
+		}
+	}
+	for kind := range deletion + 1 {
+		step(s.written < 3, func(n *overtaking) { n.written++; n.kinds[n.written] = kind })
+	}
+	step(true, func(n *overtaking) { n.expired = true })
+	step(true, func(n *overtaking) { n.checkpoint = s.at })
+	step(true, func(n *overtaking) { n.at = s.checkpoint })
+	fed, holders := s.at.fed+1, 0
+	for i, has := range s.replicas {
+		step(has < s.written, func(n *overtaking) { n.replicas[i]++ })
+		step(!s.at.scanned, func(n *overtaking) {
+			found := s.live(max(has, s.replicas[(i+1)%len(s.replicas)]))
+			n.at.scanned, n.target = true, s.target.join(joined{found, found})
+		})
+		if has >= fed {
+			holders++
+		}
+	}
+	step(holders >= 2 || holders == 1 && without == "a majority has what the feed names", func(n *overtaking) {
+		n.at.fed = fed
+		found := []bool{lasting: true, expiring: without == "what expires is applied", deletion: without == "deletions are applied"}[s.kinds[fed]]
+		switch {
+		case found && (!s.at.scanned || without == "only ahead of the scan"):
+		case without == "only among joins": // a round does not go back, but its ballot is later than all versions
+			n.target = joined{4, max(fed, s.target.change)}
+		default:
+			n.target = s.target.join(joined{fed, fed})
+		}
+	})
+}
+
+func TestModelOfChangesAheadOfTheScan(t *testing.T) {
+	needsEach(t, func(without string) (int, string) {
+		return explore(overtaking{}, func(s overtaking, yield func(overtaking)) { s.next(without, yield) }, overtaking.check)
+	}, map[string]string{
+		"only ahead of the scan": differs, "deletions are applied": differs, "what expires is applied": differs, "only among joins": differs,
+		"a majority has what the feed names": differs,
+	})
+}
