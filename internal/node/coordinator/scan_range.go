@@ -105,15 +105,31 @@ func (g vnodeGroup) token() []byte {
 	return append(binary.BigEndian.AppendUint16(nil, uint16(g.first)), byte(g.width))
 }
 
-// splitGroup returns the group of a scan by vnodes, and the request within that.
-func splitGroup(r *kvv1.ScanRequest) (vnodeGroup, *kvv1.ScanRequest) {
-	token := r.GetResumeToken()
-	if !r.GetByVnodes() || len(token) < 3 {
-		return vnodeGroup{width: maxGroupVnodes}, r
+// groupOf returns the group of a token, and the token within that.
+func groupOf(token []byte) (_ vnodeGroup, within []byte) {
+	if len(token) < 3 {
+		return vnodeGroup{width: maxGroupVnodes}, token
 	}
-	within := proto.CloneOf(r)
-	within.ResumeToken = token[3:]
-	return vnodeGroup{int(binary.BigEndian.Uint16(token)), max(int(token[2]), 1)}, within
+	return vnodeGroup{int(binary.BigEndian.Uint16(token)), max(int(token[2]), 1)}, token[3:]
+}
+
+// FirstUnscanned returns the vnode from which on a scan of a whole namespace by vnodes has read nothing, if it continues with a token.
+func FirstUnscanned(token []byte) uint32 {
+	g, within := groupOf(token)
+	if len(within) > 0 {
+		return uint32(g.first + g.width)
+	}
+	return uint32(g.first)
+}
+
+// splitGroup returns the group of a scan by vnodes, and the request within that.
+func splitGroup(r *kvv1.ScanRequest) (g vnodeGroup, within *kvv1.ScanRequest) {
+	if !r.GetByVnodes() {
+		return g, r
+	}
+	within = proto.CloneOf(r)
+	g, within.ResumeToken = groupOf(r.GetResumeToken())
+	return g, within
 }
 
 // keepToGroup narrows a scan. The result completes the token of its page.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -112,8 +113,28 @@ func TestPagesGrow(t *testing.T) {
 	})
 }
 
-// Records beyond the end are not read: one page is enough if the records before the end do not fill it, and
-// nodes are asked for nothing beyond.
+func TestAScanByVnodesSaysWhatItHasNotRead(t *testing.T) {
+	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		for i := range 200 {
+			c.nodes[0].mustPut(fmt.Sprint(i), strings.Repeat("v", 20_000), "all")
+		}
+		top, read, unscanned := c.state.Topology, uint32(0), uint32(0)
+		for r := (&kvv1.ScanRequest{ByVnodes: true, ResumeToken: []byte{0, 0, 2}}); len(r.ResumeToken) > 0; {
+			if unscanned = coordinator.FirstUnscanned(r.ResumeToken); unscanned < read || unscanned > read+4 {
+				t.Fatalf("the scan has read %d vnodes, and says that it has not begun vnode %d", read, unscanned)
+			}
+			page, err := c.nodes[1].coord.Scan(t.Context(), r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, rec := range page.Records {
+				read = max(read, top.VnodeOf(nil, rec.Key)+1)
+			}
+			r.ResumeToken = page.ResumeToken
+		}
+	})
+}
+
 // A scan by vnodes has every key once, whether its groups grow or shrink. That of a large namespace is in the order of the vnodes.
 func TestScanByVnodes(t *testing.T) {
 	for _, size := range []struct{ keys, valueBytes int }{{0, 0}, {50, 1}, {100, 5000}, {200, 20_000}} {
@@ -142,6 +163,8 @@ func TestScanByVnodes(t *testing.T) {
 	}
 }
 
+// Records beyond the end are not read: one page is enough if the records before the end do not fill it, and
+// nodes are asked for nothing beyond.
 func TestScanStopsAtTheEnd(t *testing.T) {
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		for i := range 2000 {

@@ -3,6 +3,7 @@ package copier
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -174,6 +176,7 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 	if logs {
 		err = c.log.add(ctx, s.records)
 	} else {
+		s.records = slices.DeleteFunc(s.records, c.leftToScan)
 		err = c.spread(ctx, s)
 	}
 	w := s.watermark
@@ -197,6 +200,15 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 }
 
 func (c *copier) scanning() bool { return c.at.GetHorizon() == 0 }
+
+// leftToScan reports whether a change need not be applied, since the scan will find it or a later one (rule 17).
+func (c *copier) leftToScan(r *copied) bool {
+	t := c.Topology()
+	if !c.scanning() || !t.FilledByJoins(c.target) || r.ExpiresAtMs != 0 || r.Deleted && !mutant.On("deletions-left-to-scan") {
+		return false
+	}
+	return t.VnodeOf(c.source, r.Key) >= coordinator.FirstUnscanned(c.at.GetScanToken()) || mutant.On("scanned-keys-left-to-scan")
+}
 
 // scanPage copies the next page of the source's records.
 func (c *copier) scanPage(ctx context.Context) error {

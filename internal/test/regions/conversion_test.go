@@ -361,13 +361,64 @@ func TestJoinsUnderFaults(t *testing.T) {
 			}
 			before := c.records()
 			c.do("operation resume " + c.lastOperation())
-			c.awaitOperation()
-			after := c.records()
-			for key, r := range before {
-				if r.Version.Changed = 0; !reflect.DeepEqual(after[key], r) || len(after) != len(before) {
-					t.Errorf("%+v has become %+v; %d keys of %d", r, after[key], len(after), len(before))
-				}
+			c.convertsTo(before)
+		})
+	})
+}
+
+// convertsTo checks the records with which the conversion of a plain namespace ends.
+func (c *cluster) convertsTo(want map[string]client.Record) {
+	c.t.Helper()
+	c.awaitOperation()
+	got := c.records()
+	if len(got) != len(want) {
+		c.t.Errorf("%d keys have become %d", len(want), len(got))
+	}
+	for key, r := range want {
+		if r.Version.Changed = 0; !reflect.DeepEqual(got[key], r) {
+			c.t.Errorf("%s at %s, until %s, has become %s, until %s", key, r.Version, r.ExpiresAt, got[key].Version, got[key].ExpiresAt)
+		}
+	}
+}
+
+// Keys change before a slow scan, under it and behind it, while copiers are replaced and scan some pages again.
+func TestChangesDuringTheScan(t *testing.T) {
+	seeds(t, 2, func(t *testing.T, seed uint64) {
+		slow := func(cfg *node.Config) { cfg.MoveBytesPerSecond = 64 << 10 }
+		single(t, sim.Config{Seed: seed, Vnodes: 32, Orchestrators: 3, Node: slow}, func(t *testing.T, c *cluster) {
+			const keys = 300
+			rng, value, top := rand.New(rand.NewPCG(seed, 0)), strings.Repeat("v", 15_000), c.topology()
+			for key := range keys {
+				c.do(fmt.Sprintf("put %d %s", key, value))
 			}
+			inLastVnode := func(key string) string {
+				for top.VnodeOf(nil, []byte(key)) != top.Vnodes-1 {
+					key += "."
+				}
+				return key
+			}
+			last, gone := inLastVnode("last"), inLastVnode("gone")
+			c.do("namespace set default --conditional --wait=false")
+			time.Sleep(time.Second)
+			c.do("put " + last + " 1")
+			c.do("put " + gone + " copied --ttl 1h")
+			c.eventually("get -n default-next "+gone, "copied")
+			c.do("del " + gone)
+			for range 3 {
+				for range 100 {
+					change := []string{"put %d %s", "put %d %s --ttl 1h", "put %d %s --ttl 2s", "ttl %[1]d 2h", "ttl %[1]d never", "del %[1]d"}[rng.IntN(6)]
+					c.kvctl(fmt.Sprintf(change, rng.IntN(keys), value))
+					time.Sleep(50 * time.Millisecond)
+				}
+				c.refuses("get -n default-next "+last, "there is no key") // it is left to the scan
+				node, mendOrchestrator := c.nodes()[rng.IntN(3)], breakOrchestrator(rng, c)
+				c.Crash(node, sim.PowerCut)
+				time.Sleep(3 * time.Second)
+				c.Start(node)
+				mendOrchestrator()
+			}
+			time.Sleep(3 * time.Second)
+			c.convertsTo(c.records())
 		})
 	})
 }

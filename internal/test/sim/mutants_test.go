@@ -238,6 +238,8 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"copy-skips-expiries", "a copy keeps an expiry that has changed", "regions", "TestChangesAfterTheScan"},
 	{"join-skips-expiries", "a copy that is joined keeps an expiry that has changed", "coordinator", "TestNoRoundRunsAmongJoins"},
 	{"round-among-joins", "a round runs in a copy that is joined", "coordinator", "TestNoRoundRunsAmongJoins"},
+	{"deletions-left-to-scan", "a copier leaves out a deletion that the scan has not reached", "regions", "TestChangesDuringTheScan"},
+	{"scanned-keys-left-to-scan", "a copier leaves out a change that the scan has passed", "regions", "TestChangesDuringTheScan"},
 	{"copy-before-checkpoint", "a copier writes before its position in the feed is agreed on", "regions", "TestChangesBeforeTheFirstCheckpoint"},
 	{"copy-swept", "the sweeper deletes pages in a copy", "regions", "TestChangesAfterTheScan"},
 	{"copier-without-term", "a copier that was replaced continues to write", "coordinator", "TestOnlyTheCopierOfTheTermWrites"},
