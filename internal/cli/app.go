@@ -48,10 +48,13 @@ type App struct {
 	Dial rpc.Dialer
 	// begun is set when a command itself begins: failures before that are errors of the command line.
 	begun bool
+	// completing is set if a shell asks for completions. Cobra never forgets those of flags, so no other run registers them.
+	completing bool
 }
 
 // Run runs kvctl and returns its exit code. It is called once for an App.
 func (a *App) Run(ctx context.Context, args []string) int {
+	a.completing = slices.Contains(args, cobra.ShellCompRequestCmd) || slices.Contains(args, cobra.ShellCompNoDescRequestCmd)
 	term := a.terminal()
 	root := a.Root(term)
 	root.SetArgs(args)
@@ -191,7 +194,9 @@ func (a *App) wire(cmd *cobra.Command, term *terminal.Terminal, cluster *connect
 			flag.Value = &onceFlag{Value: flag.Value}
 		}
 	}
-	complete(cmd, cluster)
+	if a.completing {
+		complete(cmd, cluster)
+	}
 	cmd.SuggestionsMinimumDistance = 2
 	run := cmd.RunE
 	if run == nil {
