@@ -65,7 +65,7 @@ func (w *Window) Note(ns *topology.Namespace) {
 	if w.last.Load() == ns.ID || ns.Name == topology.LinksNamespace || ns.Replaces != 0 { // a copier paces itself
 		return
 	}
-	if w.last.Swap(ns.ID) != 0 {
+	if last := w.last.Swap(ns.ID); last != 0 && last != ns.ID { // another request of the namespace may have come between
 		renew(&w.own)
 	}
 }

@@ -36,6 +36,25 @@ func TestActiveOnlyBesideOthers(t *testing.T) {
 	}
 }
 
+func TestFirstRequestsThatArriveTogetherAreNoNeighbours(t *testing.T) {
+	windows := make([]Window, 100_000)
+	var next atomic.Int64 // takes both threads to the same window
+	var threads sync.WaitGroup
+	for range 2 {
+		threads.Go(func() {
+			for i := next.Add(1) / 2; i < int64(len(windows)); i = next.Add(1) / 2 {
+				windows[i].Note(busy)
+			}
+		})
+	}
+	threads.Wait()
+	for i := range windows {
+		if windows[i].Shared() {
+			t.Fatalf("one namespace shares window %d with itself", i)
+		}
+	}
+}
+
 // model is a replica at some distance that serves one call after the other.
 type model struct {
 	*Window
