@@ -44,7 +44,7 @@ type forecast struct {
 }
 
 func (c *conversion) newForecast(ctx context.Context) *forecast {
-	f := &forecast{conversion: c, bytes: sizesOf(ctx, c.cluster, c.t)[c.old.ID].Bytes}
+	f := &forecast{conversion: c}
 	if v, err := connect.Fetch(ctx, c.cluster); err == nil { // a user who only manages the namespace learns neither
 		for _, n := range v.All() {
 			if free := n.Status.GetDiskAvailableBytes(); n.Role == topology.Data && free > 0 && (f.free == 0 || free < f.free) {
@@ -66,7 +66,11 @@ func (f *forecast) room() uint64 {
 
 // check returns an error if the conversion cannot succeed. It reads the records only if a partition may be too large.
 func (f *forecast) check(ctx context.Context) error {
-	if f.wanted.Partition.Groups() && f.bytes > uint64(f.t.Settings.MaxPartitionBytes) {
+	sizes, err := sizesOf(ctx, f.cluster, f.t)
+	if err != nil {
+		f.term.Warn("the room for the copy was not checked: %s", err)
+	}
+	if f.bytes = sizes[f.old.ID].Bytes; f.wanted.Partition.Groups() && f.bytes > uint64(f.t.Settings.MaxPartitionBytes) {
 		if err := f.scan(ctx); err != nil {
 			return err
 		}

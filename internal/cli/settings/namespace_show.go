@@ -1,13 +1,17 @@
 package settings
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/events"
@@ -15,8 +19,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
-	"google.golang.org/grpc"
 )
 
 func NamespaceLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -27,7 +31,11 @@ func NamespaceLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 			if err != nil {
 				return err
 			}
-			sizes, docs := sizesOf(cmd.Context(), cluster, t), view.NamespaceDocs(t)
+			sizes, err := sizesOf(cmd.Context(), cluster, t)
+			if err != nil && !kverror.AsError(err).Refused() { // sizes are for those who may operate the cluster
+				term.Warn("the sizes are not available: %s", err)
+			}
+			docs := view.NamespaceDocs(t)
 			for i, ns := range t.Namespaces {
 				if docs[i] = append(docs[i], "database_0", ns.Name == t.Database0()); sizes != nil {
 					docs[i] = append(docs[i], "size_bytes", sizes[ns.ID].Bytes)
@@ -41,8 +49,12 @@ func NamespaceLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 // sizeTimeout is how long a node may take to say what it holds.
 const sizeTimeout = 2 * time.Second
 
-// sizesOf returns the sizes of all namespaces. It is nil if the user may not operate the cluster, or if some vnode has no replica that answers.
-func sizesOf(ctx context.Context, cluster *connect.Connection, t *topology.Topology) map[uint32]view.NamespaceSize {
+// sizesOf returns the sizes of all namespaces. It fails if the user may not operate the cluster, or if some vnode has no replica that answers.
+// A cluster that has not formed has none.
+func sizesOf(ctx context.Context, cluster *connect.Connection, t *topology.Topology) (map[uint32]view.NamespaceSize, error) {
+	if !t.Formed() {
+		return nil, nil
+	}
 	type held struct {
 		use     *adminv1.GetNodeUseResponse
 		counted []*adminv1.NamespaceUse
@@ -50,19 +62,31 @@ func sizesOf(ctx context.Context, cluster *connect.Connection, t *topology.Topol
 	nodes := connect.Unanswered[held](t, func(n *topology.Node) bool { return n.Role == topology.Data })
 	err := connect.AskAll(ctx, cluster, nodes, sizeTimeout, func(ctx context.Context, cc *grpc.ClientConn) (held, error) {
 		use, err := adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
-		counts, _ := adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{}) // an older version has only the estimate
-		return held{use, counts.GetNamespaces()}, err
+		if err != nil {
+			return held{}, err
+		}
+		counts, err := adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{})
+		if err != nil && kverror.AsError(err).Code != codes.Unimplemented { // an older version has only the estimate
+			return held{}, err
+		}
+		return held{use, counts.GetNamespaces()}, nil
 	})
+	if err != nil {
+		return nil, err
+	}
 	var uses []*adminv1.GetNodeUseResponse
 	var counted []*adminv1.NamespaceUse
 	answered := map[uint64]bool{}
 	for _, n := range nodes {
 		uses, counted, answered[n.Incarnation] = append(uses, n.Answer.use), append(counted, n.Answer.counted...), n.Err == nil
+		if e := kverror.AsError(n.Err); e != nil && err == nil {
+			err = kverror.Errorf(e.Code, e.Reason, "%s: %s", n.Name, e.Message)
+		}
 	}
-	if err != nil || !t.Formed() || slices.Min(t.LiveReplicas(t.LargestN(), func(node uint64) bool { return answered[node] })) == 0 {
-		return nil
+	if slices.Min(t.LiveReplicas(t.LargestN(), func(node uint64) bool { return answered[node] })) == 0 {
+		return nil, cmp.Or(err, errors.New("some vnodes have no replica"))
 	}
-	return view.SizesOf(uses, counted)
+	return view.SizesOf(uses, counted), nil
 }
 
 func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
