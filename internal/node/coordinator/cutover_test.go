@@ -76,6 +76,7 @@ func TestNoRoundRunsAmongJoins(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		time.Sleep(time.Second) // for the replica that the quorum has not needed
 		n.wantValue("k", "new")
 		if got := n.own("k"); got.Written() != written.Version || got.ExpiresAt != shortened.ExpiresAt {
 			t.Errorf("the copy has version %v and expiry %d, want %v and %d", got.Written(), got.ExpiresAt, written.Version, shortened.ExpiresAt)

@@ -69,8 +69,8 @@ func TestAQuietPartitionHasOnlyRows(t *testing.T) {
 		if !slices.Equal(r.GetNumbers(), []int64{0, 7}) || r.GetReceipt().GetCoordinator() != "n1" || c.nodes[0].accepts.Load() != 1 {
 			t.Fatalf("%v after %d rounds, want one round of the first replica", r, c.nodes[0].accepts.Load())
 		}
+		synctest.Wait() // the other two may have made the majority, and the ballot of a read would overtake the head
 		c.nodes[2].wantAll("a 7 ", "p/x", "p/y", "p/z")
-		synctest.Wait() // the other two may have made the majority
 		if own, err := c.nodes[0].get("p/x", func(r *kvv1.GetRequest) { r.ReadQuorum = "one" }); err != nil || string(own.GetValue()) != "a" {
 			t.Errorf("one replica has %v, %v", own, err)
 		}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -141,8 +142,9 @@ func TestAllOrNothing(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		for _, key := range []string{"a", "n", "log", "z"} {
-			if rec := n.own(key); rec.NeedsCleanup() {
-				t.Errorf("%s is left as %+v", key, rec)
+			// One replica may have refused the last round, because the ballot of a read had overtaken that.
+			if left := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return !n.own(key).NeedsCleanup() }); len(left) > 1 {
+				t.Errorf("%s is left as %+v at %d replicas", key, left[0].own(key), len(left))
 			}
 		}
 	})
