@@ -126,7 +126,7 @@ var mayCall = map[string][]string{
 	"node": {
 		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
 		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "RosterService/DescribePort", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
-		"QuotaService/ExchangeSizes", "CopierService/RunCopier", "CopierService/Quiesce",
+		"QuotaService/ExchangeSizes", "CopierService/RunCopier", "CopierService/Quiesce", "CopierService/Throttle",
 		"KVService/Increment", "KVService/Append", "KVService/Commit", // for users who may read and write
 	},
 }

@@ -96,7 +96,7 @@ var whoMay = []struct {
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
 		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "RosterService/DescribePort", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
 		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
-		"QuotaService/ExchangeSizes", "CopierService/RunCopier", "CopierService/Quiesce",
+		"QuotaService/ExchangeSizes", "CopierService/RunCopier", "CopierService/Quiesce", "CopierService/Throttle",
 		"raft",
 	}},
 }

@@ -79,6 +79,7 @@ var needs = map[string]need{
 	adminv1.ControlService_ChangeStandby_FullMethodName: {callers: withRight, right: topology.Operate, changes: true},
 	adminv1.CopierService_RunCopier_FullMethodName:      {callers: onlyProcesses},
 	adminv1.CopierService_Quiesce_FullMethodName:        {callers: onlyProcesses},
+	adminv1.CopierService_Throttle_FullMethodName:       {callers: onlyProcesses},
 
 	// Users get only the namespaces that they have a right to.
 	topologyv1.TopologyService_GetTopology_FullMethodName:   {callers: knownUsers},

@@ -74,7 +74,7 @@ func (x ChangeStandbyRequest_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeStandbyRequest_Action.Descriptor instead.
 func (ChangeStandbyRequest_Action) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{6, 0}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{8, 0}
 }
 
 type RunCopierRequest struct {
@@ -359,6 +359,104 @@ func (x *QuiesceResponse) GetNow() uint64 {
 	return 0
 }
 
+type ThrottleRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	NamespaceId uint32                 `protobuf:"varint,1,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	// How many keys the node writes in a second, where each 4 KiB count as another one. 0: no limit.
+	Rate          uint64 `protobuf:"varint,2,opt,name=rate,proto3" json:"rate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ThrottleRequest) Reset() {
+	*x = ThrottleRequest{}
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ThrottleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ThrottleRequest) ProtoMessage() {}
+
+func (x *ThrottleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ThrottleRequest.ProtoReflect.Descriptor instead.
+func (*ThrottleRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ThrottleRequest) GetNamespaceId() uint32 {
+	if x != nil {
+		return x.NamespaceId
+	}
+	return 0
+}
+
+func (x *ThrottleRequest) GetRate() uint64 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+type ThrottleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rate of the last seconds, counted in the same way.
+	Written       float64 `protobuf:"fixed64,1,opt,name=written,proto3" json:"written,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ThrottleResponse) Reset() {
+	*x = ThrottleResponse{}
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ThrottleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ThrottleResponse) ProtoMessage() {}
+
+func (x *ThrottleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ThrottleResponse.ProtoReflect.Descriptor instead.
+func (*ThrottleResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ThrottleResponse) GetWritten() float64 {
+	if x != nil {
+		return x.Written
+	}
+	return 0
+}
+
 type ConvertNamespaceRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -377,7 +475,7 @@ type ConvertNamespaceRequest struct {
 
 func (x *ConvertNamespaceRequest) Reset() {
 	*x = ConvertNamespaceRequest{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[4]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -389,7 +487,7 @@ func (x *ConvertNamespaceRequest) String() string {
 func (*ConvertNamespaceRequest) ProtoMessage() {}
 
 func (x *ConvertNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[4]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -402,7 +500,7 @@ func (x *ConvertNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*ConvertNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{4}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ConvertNamespaceRequest) GetName() string {
@@ -459,7 +557,7 @@ type ConvertNamespaceResponse struct {
 
 func (x *ConvertNamespaceResponse) Reset() {
 	*x = ConvertNamespaceResponse{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[5]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +569,7 @@ func (x *ConvertNamespaceResponse) String() string {
 func (*ConvertNamespaceResponse) ProtoMessage() {}
 
 func (x *ConvertNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[5]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +582,7 @@ func (x *ConvertNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*ConvertNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ConvertNamespaceResponse) GetNamespace() *v1.Namespace {
@@ -515,7 +613,7 @@ type ChangeStandbyRequest struct {
 
 func (x *ChangeStandbyRequest) Reset() {
 	*x = ChangeStandbyRequest{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[6]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -527,7 +625,7 @@ func (x *ChangeStandbyRequest) String() string {
 func (*ChangeStandbyRequest) ProtoMessage() {}
 
 func (x *ChangeStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[6]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -540,7 +638,7 @@ func (x *ChangeStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeStandbyRequest.ProtoReflect.Descriptor instead.
 func (*ChangeStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ChangeStandbyRequest) GetName() string {
@@ -600,7 +698,7 @@ type ChangeStandbyResponse struct {
 
 func (x *ChangeStandbyResponse) Reset() {
 	*x = ChangeStandbyResponse{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[7]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -612,7 +710,7 @@ func (x *ChangeStandbyResponse) String() string {
 func (*ChangeStandbyResponse) ProtoMessage() {}
 
 func (x *ChangeStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[7]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -625,7 +723,7 @@ func (x *ChangeStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeStandbyResponse.ProtoReflect.Descriptor instead.
 func (*ChangeStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ChangeStandbyResponse) GetEpoch() uint64 {
@@ -644,7 +742,7 @@ type GetStandbyRequest struct {
 
 func (x *GetStandbyRequest) Reset() {
 	*x = GetStandbyRequest{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[8]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +754,7 @@ func (x *GetStandbyRequest) String() string {
 func (*GetStandbyRequest) ProtoMessage() {}
 
 func (x *GetStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[8]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +767,7 @@ func (x *GetStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStandbyRequest.ProtoReflect.Descriptor instead.
 func (*GetStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetStandbyRequest) GetNamespace() string {
@@ -693,14 +791,16 @@ type GetStandbyResponse struct {
 	Copying     bool   `protobuf:"varint,6,opt,name=copying,proto3" json:"copying,omitempty"`
 	CopiedBytes uint64 `protobuf:"varint,7,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"`
 	// Why the standby falls behind, for people.
-	Problem       string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Problem string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The standby may have a moment, but its redo log cannot be read now. problem says why.
+	MomentUnreadable bool `protobuf:"varint,9,opt,name=moment_unreadable,json=momentUnreadable,proto3" json:"moment_unreadable,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GetStandbyResponse) Reset() {
 	*x = GetStandbyResponse{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[9]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -712,7 +812,7 @@ func (x *GetStandbyResponse) String() string {
 func (*GetStandbyResponse) ProtoMessage() {}
 
 func (x *GetStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[9]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -725,7 +825,7 @@ func (x *GetStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStandbyResponse.ProtoReflect.Descriptor instead.
 func (*GetStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetStandbyResponse) GetNamespace() *v1.Namespace {
@@ -784,6 +884,13 @@ func (x *GetStandbyResponse) GetProblem() string {
 	return ""
 }
 
+func (x *GetStandbyResponse) GetMomentUnreadable() bool {
+	if x != nil {
+		return x.MomentUnreadable
+	}
+	return false
+}
+
 // CopiedRecords is a step of a copier.
 type CopiedRecords struct {
 	state         protoimpl.MessageState  `protogen:"open.v1"`
@@ -794,7 +901,7 @@ type CopiedRecords struct {
 
 func (x *CopiedRecords) Reset() {
 	*x = CopiedRecords{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[10]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +913,7 @@ func (x *CopiedRecords) String() string {
 func (*CopiedRecords) ProtoMessage() {}
 
 func (x *CopiedRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[10]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +926,7 @@ func (x *CopiedRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecords.ProtoReflect.Descriptor instead.
 func (*CopiedRecords) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CopiedRecords) GetRecords() []*CopiedRecords_Record {
@@ -850,7 +957,7 @@ type RedoLog struct {
 
 func (x *RedoLog) Reset() {
 	*x = RedoLog{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[11]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -862,7 +969,7 @@ func (x *RedoLog) String() string {
 func (*RedoLog) ProtoMessage() {}
 
 func (x *RedoLog) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[11]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -875,7 +982,7 @@ func (x *RedoLog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedoLog.ProtoReflect.Descriptor instead.
 func (*RedoLog) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RedoLog) GetTerm() uint64 {
@@ -938,7 +1045,7 @@ type ChangeStandbyRequest_Add struct {
 
 func (x *ChangeStandbyRequest_Add) Reset() {
 	*x = ChangeStandbyRequest_Add{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[12]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1057,7 @@ func (x *ChangeStandbyRequest_Add) String() string {
 func (*ChangeStandbyRequest_Add) ProtoMessage() {}
 
 func (x *ChangeStandbyRequest_Add) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[12]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1070,7 @@ func (x *ChangeStandbyRequest_Add) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeStandbyRequest_Add.ProtoReflect.Descriptor instead.
 func (*ChangeStandbyRequest_Add) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{6, 0}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{8, 0}
 }
 
 func (x *ChangeStandbyRequest_Add) GetPair() *v1.Pair {
@@ -996,7 +1103,7 @@ type CopiedRecords_Record struct {
 
 func (x *CopiedRecords_Record) Reset() {
 	*x = CopiedRecords_Record{}
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[13]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1115,7 @@ func (x *CopiedRecords_Record) String() string {
 func (*CopiedRecords_Record) ProtoMessage() {}
 
 func (x *CopiedRecords_Record) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[13]
+	mi := &file_kvasir_admin_v1_cutover_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1128,7 @@ func (x *CopiedRecords_Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecords_Record.ProtoReflect.Descriptor instead.
 func (*CopiedRecords_Record) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{10, 0}
+	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{12, 0}
 }
 
 func (x *CopiedRecords_Record) GetKey() []byte {
@@ -1102,7 +1209,12 @@ const file_kvasir_admin_v1_cutover_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\"#\n" +
 	"\x0fQuiesceResponse\x12\x10\n" +
-	"\x03now\x18\x01 \x01(\x06R\x03now\"\xbb\x01\n" +
+	"\x03now\x18\x01 \x01(\x06R\x03now\"H\n" +
+	"\x0fThrottleRequest\x12!\n" +
+	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x12\n" +
+	"\x04rate\x18\x02 \x01(\x04R\x04rate\",\n" +
+	"\x10ThrottleResponse\x12\x18\n" +
+	"\awritten\x18\x01 \x01(\x01R\awritten\"\xbb\x01\n" +
 	"\x17ConvertNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vconditional\x18\x02 \x01(\bR\vconditional\x12\x1c\n" +
@@ -1130,7 +1242,7 @@ const file_kvasir_admin_v1_cutover_proto_rawDesc = "" +
 	"\x15ChangeStandbyResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\"1\n" +
 	"\x11GetStandbyRequest\x12\x1c\n" +
-	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"\xa3\x02\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"\xd0\x02\n" +
 	"\x12GetStandbyResponse\x12;\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x1d.kvasir.topology.v1.NamespaceR\tnamespace\x12,\n" +
 	"\x04pair\x18\x02 \x01(\v2\x18.kvasir.topology.v1.PairR\x04pair\x12\x16\n" +
@@ -1139,7 +1251,8 @@ const file_kvasir_admin_v1_cutover_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\rR\x06source\x12\x18\n" +
 	"\acopying\x18\x06 \x01(\bR\acopying\x12!\n" +
 	"\fcopied_bytes\x18\a \x01(\x04R\vcopiedBytes\x12\x18\n" +
-	"\aproblem\x18\b \x01(\tR\aproblem\"\xa0\x02\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\x12+\n" +
+	"\x11moment_unreadable\x18\t \x01(\bR\x10momentUnreadable\"\xa0\x02\n" +
 	"\rCopiedRecords\x12?\n" +
 	"\arecords\x18\x01 \x03(\v2%.kvasir.admin.v1.CopiedRecords.RecordR\arecords\x1a\xcd\x01\n" +
 	"\x06Record\x12\x10\n" +
@@ -1160,10 +1273,11 @@ const file_kvasir_admin_v1_cutover_proto_rawDesc = "" +
 	"\fchunk_prefix\x18\x04 \x01(\tR\vchunkPrefix\x12\x16\n" +
 	"\x06chunks\x18\x05 \x01(\rR\x06chunks\x12\x12\n" +
 	"\x04tail\x18\x06 \x01(\fR\x04tail\x12\x19\n" +
-	"\bahead_ms\x18\a \x01(\x12R\aaheadMs2\xba\x01\n" +
+	"\bahead_ms\x18\a \x01(\x12R\aaheadMs2\x90\x02\n" +
 	"\rCopierService\x12V\n" +
 	"\tRunCopier\x12!.kvasir.admin.v1.RunCopierRequest\x1a\".kvasir.admin.v1.RunCopierResponse(\x010\x01\x12Q\n" +
-	"\aQuiesce\x12\x1f.kvasir.admin.v1.QuiesceRequest\x1a .kvasir.admin.v1.QuiesceResponse\"\x03\x90\x02\x02B:Z8github.com/kvasirdb/kvasir/proto/kvasir/admin/v1;adminv1b\x06proto3"
+	"\aQuiesce\x12\x1f.kvasir.admin.v1.QuiesceRequest\x1a .kvasir.admin.v1.QuiesceResponse\"\x03\x90\x02\x02\x12T\n" +
+	"\bThrottle\x12 .kvasir.admin.v1.ThrottleRequest\x1a!.kvasir.admin.v1.ThrottleResponse\"\x03\x90\x02\x02B:Z8github.com/kvasirdb/kvasir/proto/kvasir/admin/v1;adminv1b\x06proto3"
 
 var (
 	file_kvasir_admin_v1_cutover_proto_rawDescOnce sync.Once
@@ -1178,51 +1292,55 @@ func file_kvasir_admin_v1_cutover_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_admin_v1_cutover_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kvasir_admin_v1_cutover_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_kvasir_admin_v1_cutover_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_kvasir_admin_v1_cutover_proto_goTypes = []any{
 	(ChangeStandbyRequest_Action)(0), // 0: kvasir.admin.v1.ChangeStandbyRequest.Action
 	(*RunCopierRequest)(nil),         // 1: kvasir.admin.v1.RunCopierRequest
 	(*RunCopierResponse)(nil),        // 2: kvasir.admin.v1.RunCopierResponse
 	(*QuiesceRequest)(nil),           // 3: kvasir.admin.v1.QuiesceRequest
 	(*QuiesceResponse)(nil),          // 4: kvasir.admin.v1.QuiesceResponse
-	(*ConvertNamespaceRequest)(nil),  // 5: kvasir.admin.v1.ConvertNamespaceRequest
-	(*ConvertNamespaceResponse)(nil), // 6: kvasir.admin.v1.ConvertNamespaceResponse
-	(*ChangeStandbyRequest)(nil),     // 7: kvasir.admin.v1.ChangeStandbyRequest
-	(*ChangeStandbyResponse)(nil),    // 8: kvasir.admin.v1.ChangeStandbyResponse
-	(*GetStandbyRequest)(nil),        // 9: kvasir.admin.v1.GetStandbyRequest
-	(*GetStandbyResponse)(nil),       // 10: kvasir.admin.v1.GetStandbyResponse
-	(*CopiedRecords)(nil),            // 11: kvasir.admin.v1.CopiedRecords
-	(*RedoLog)(nil),                  // 12: kvasir.admin.v1.RedoLog
-	(*ChangeStandbyRequest_Add)(nil), // 13: kvasir.admin.v1.ChangeStandbyRequest.Add
-	(*CopiedRecords_Record)(nil),     // 14: kvasir.admin.v1.CopiedRecords.Record
-	(*v1.Checkpoint)(nil),            // 15: kvasir.topology.v1.Checkpoint
-	(*v1.Namespace)(nil),             // 16: kvasir.topology.v1.Namespace
-	(*v1.PeerRoute)(nil),             // 17: kvasir.topology.v1.PeerRoute
-	(*v1.Operation)(nil),             // 18: kvasir.topology.v1.Operation
-	(*v1.Pair)(nil),                  // 19: kvasir.topology.v1.Pair
-	(*v1.Standby)(nil),               // 20: kvasir.topology.v1.Standby
+	(*ThrottleRequest)(nil),          // 5: kvasir.admin.v1.ThrottleRequest
+	(*ThrottleResponse)(nil),         // 6: kvasir.admin.v1.ThrottleResponse
+	(*ConvertNamespaceRequest)(nil),  // 7: kvasir.admin.v1.ConvertNamespaceRequest
+	(*ConvertNamespaceResponse)(nil), // 8: kvasir.admin.v1.ConvertNamespaceResponse
+	(*ChangeStandbyRequest)(nil),     // 9: kvasir.admin.v1.ChangeStandbyRequest
+	(*ChangeStandbyResponse)(nil),    // 10: kvasir.admin.v1.ChangeStandbyResponse
+	(*GetStandbyRequest)(nil),        // 11: kvasir.admin.v1.GetStandbyRequest
+	(*GetStandbyResponse)(nil),       // 12: kvasir.admin.v1.GetStandbyResponse
+	(*CopiedRecords)(nil),            // 13: kvasir.admin.v1.CopiedRecords
+	(*RedoLog)(nil),                  // 14: kvasir.admin.v1.RedoLog
+	(*ChangeStandbyRequest_Add)(nil), // 15: kvasir.admin.v1.ChangeStandbyRequest.Add
+	(*CopiedRecords_Record)(nil),     // 16: kvasir.admin.v1.CopiedRecords.Record
+	(*v1.Checkpoint)(nil),            // 17: kvasir.topology.v1.Checkpoint
+	(*v1.Namespace)(nil),             // 18: kvasir.topology.v1.Namespace
+	(*v1.PeerRoute)(nil),             // 19: kvasir.topology.v1.PeerRoute
+	(*v1.Operation)(nil),             // 20: kvasir.topology.v1.Operation
+	(*v1.Pair)(nil),                  // 21: kvasir.topology.v1.Pair
+	(*v1.Standby)(nil),               // 22: kvasir.topology.v1.Standby
 }
 var file_kvasir_admin_v1_cutover_proto_depIdxs = []int32{
-	15, // 0: kvasir.admin.v1.RunCopierRequest.checkpoint:type_name -> kvasir.topology.v1.Checkpoint
-	16, // 1: kvasir.admin.v1.RunCopierRequest.source:type_name -> kvasir.topology.v1.Namespace
-	17, // 2: kvasir.admin.v1.RunCopierRequest.route:type_name -> kvasir.topology.v1.PeerRoute
-	15, // 3: kvasir.admin.v1.RunCopierResponse.checkpoint:type_name -> kvasir.topology.v1.Checkpoint
-	16, // 4: kvasir.admin.v1.ConvertNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
-	18, // 5: kvasir.admin.v1.ConvertNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
-	13, // 6: kvasir.admin.v1.ChangeStandbyRequest.add:type_name -> kvasir.admin.v1.ChangeStandbyRequest.Add
+	17, // 0: kvasir.admin.v1.RunCopierRequest.checkpoint:type_name -> kvasir.topology.v1.Checkpoint
+	18, // 1: kvasir.admin.v1.RunCopierRequest.source:type_name -> kvasir.topology.v1.Namespace
+	19, // 2: kvasir.admin.v1.RunCopierRequest.route:type_name -> kvasir.topology.v1.PeerRoute
+	17, // 3: kvasir.admin.v1.RunCopierResponse.checkpoint:type_name -> kvasir.topology.v1.Checkpoint
+	18, // 4: kvasir.admin.v1.ConvertNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	20, // 5: kvasir.admin.v1.ConvertNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
+	15, // 6: kvasir.admin.v1.ChangeStandbyRequest.add:type_name -> kvasir.admin.v1.ChangeStandbyRequest.Add
 	0,  // 7: kvasir.admin.v1.ChangeStandbyRequest.action:type_name -> kvasir.admin.v1.ChangeStandbyRequest.Action
-	16, // 8: kvasir.admin.v1.GetStandbyResponse.namespace:type_name -> kvasir.topology.v1.Namespace
-	19, // 9: kvasir.admin.v1.GetStandbyResponse.pair:type_name -> kvasir.topology.v1.Pair
-	14, // 10: kvasir.admin.v1.CopiedRecords.records:type_name -> kvasir.admin.v1.CopiedRecords.Record
-	15, // 11: kvasir.admin.v1.RedoLog.checkpoint:type_name -> kvasir.topology.v1.Checkpoint
-	19, // 12: kvasir.admin.v1.ChangeStandbyRequest.Add.pair:type_name -> kvasir.topology.v1.Pair
-	20, // 13: kvasir.admin.v1.ChangeStandbyRequest.Add.standby:type_name -> kvasir.topology.v1.Standby
+	18, // 8: kvasir.admin.v1.GetStandbyResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	21, // 9: kvasir.admin.v1.GetStandbyResponse.pair:type_name -> kvasir.topology.v1.Pair
+	16, // 10: kvasir.admin.v1.CopiedRecords.records:type_name -> kvasir.admin.v1.CopiedRecords.Record
+	17, // 11: kvasir.admin.v1.RedoLog.checkpoint:type_name -> kvasir.topology.v1.Checkpoint
+	21, // 12: kvasir.admin.v1.ChangeStandbyRequest.Add.pair:type_name -> kvasir.topology.v1.Pair
+	22, // 13: kvasir.admin.v1.ChangeStandbyRequest.Add.standby:type_name -> kvasir.topology.v1.Standby
 	1,  // 14: kvasir.admin.v1.CopierService.RunCopier:input_type -> kvasir.admin.v1.RunCopierRequest
 	3,  // 15: kvasir.admin.v1.CopierService.Quiesce:input_type -> kvasir.admin.v1.QuiesceRequest
-	2,  // 16: kvasir.admin.v1.CopierService.RunCopier:output_type -> kvasir.admin.v1.RunCopierResponse
-	4,  // 17: kvasir.admin.v1.CopierService.Quiesce:output_type -> kvasir.admin.v1.QuiesceResponse
-	16, // [16:18] is the sub-list for method output_type
-	14, // [14:16] is the sub-list for method input_type
+	5,  // 16: kvasir.admin.v1.CopierService.Throttle:input_type -> kvasir.admin.v1.ThrottleRequest
+	2,  // 17: kvasir.admin.v1.CopierService.RunCopier:output_type -> kvasir.admin.v1.RunCopierResponse
+	4,  // 18: kvasir.admin.v1.CopierService.Quiesce:output_type -> kvasir.admin.v1.QuiesceResponse
+	6,  // 19: kvasir.admin.v1.CopierService.Throttle:output_type -> kvasir.admin.v1.ThrottleResponse
+	17, // [17:20] is the sub-list for method output_type
+	14, // [14:17] is the sub-list for method input_type
 	14, // [14:14] is the sub-list for extension type_name
 	14, // [14:14] is the sub-list for extension extendee
 	0,  // [0:14] is the sub-list for field type_name
@@ -1233,7 +1351,7 @@ func file_kvasir_admin_v1_cutover_proto_init() {
 	if File_kvasir_admin_v1_cutover_proto != nil {
 		return
 	}
-	file_kvasir_admin_v1_cutover_proto_msgTypes[6].OneofWrappers = []any{
+	file_kvasir_admin_v1_cutover_proto_msgTypes[8].OneofWrappers = []any{
 		(*ChangeStandbyRequest_Add_)(nil),
 		(*ChangeStandbyRequest_Action_)(nil),
 	}
@@ -1243,7 +1361,7 @@ func file_kvasir_admin_v1_cutover_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_cutover_proto_rawDesc), len(file_kvasir_admin_v1_cutover_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

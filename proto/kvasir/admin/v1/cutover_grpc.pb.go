@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	CopierService_RunCopier_FullMethodName = "/kvasir.admin.v1.CopierService/RunCopier"
 	CopierService_Quiesce_FullMethodName   = "/kvasir.admin.v1.CopierService/Quiesce"
+	CopierService_Throttle_FullMethodName  = "/kvasir.admin.v1.CopierService/Throttle"
 )
 
 // CopierServiceClient is the client API for CopierService service.
@@ -36,6 +37,8 @@ type CopierServiceClient interface {
 	// Quiesce returns when the node has an epoch on disk. If the namespace is held, it also waits until
 	// the node serves none of its requests.
 	Quiesce(ctx context.Context, in *QuiesceRequest, opts ...grpc.CallOption) (*QuiesceResponse, error)
+	// Throttle slows down the writes of a namespace for a few seconds, so that its copier catches up.
+	Throttle(ctx context.Context, in *ThrottleRequest, opts ...grpc.CallOption) (*ThrottleResponse, error)
 }
 
 type copierServiceClient struct {
@@ -69,6 +72,16 @@ func (c *copierServiceClient) Quiesce(ctx context.Context, in *QuiesceRequest, o
 	return out, nil
 }
 
+func (c *copierServiceClient) Throttle(ctx context.Context, in *ThrottleRequest, opts ...grpc.CallOption) (*ThrottleResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ThrottleResponse)
+	err := c.cc.Invoke(ctx, CopierService_Throttle_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // CopierServiceServer is the server API for CopierService service.
 // All implementations must embed UnimplementedCopierServiceServer
 // for forward compatibility.
@@ -82,6 +95,8 @@ type CopierServiceServer interface {
 	// Quiesce returns when the node has an epoch on disk. If the namespace is held, it also waits until
 	// the node serves none of its requests.
 	Quiesce(context.Context, *QuiesceRequest) (*QuiesceResponse, error)
+	// Throttle slows down the writes of a namespace for a few seconds, so that its copier catches up.
+	Throttle(context.Context, *ThrottleRequest) (*ThrottleResponse, error)
 	mustEmbedUnimplementedCopierServiceServer()
 }
 
@@ -97,6 +112,9 @@ func (UnimplementedCopierServiceServer) RunCopier(grpc.BidiStreamingServer[RunCo
 }
 func (UnimplementedCopierServiceServer) Quiesce(context.Context, *QuiesceRequest) (*QuiesceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Quiesce not implemented")
+}
+func (UnimplementedCopierServiceServer) Throttle(context.Context, *ThrottleRequest) (*ThrottleResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Throttle not implemented")
 }
 func (UnimplementedCopierServiceServer) mustEmbedUnimplementedCopierServiceServer() {}
 func (UnimplementedCopierServiceServer) testEmbeddedByValue()                       {}
@@ -144,6 +162,24 @@ func _CopierService_Quiesce_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _CopierService_Throttle_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ThrottleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CopierServiceServer).Throttle(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CopierService_Throttle_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CopierServiceServer).Throttle(ctx, req.(*ThrottleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // CopierService_ServiceDesc is the grpc.ServiceDesc for CopierService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -154,6 +190,10 @@ var CopierService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Quiesce",
 			Handler:    _CopierService_Quiesce_Handler,
+		},
+		{
+			MethodName: "Throttle",
+			Handler:    _CopierService_Throttle_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

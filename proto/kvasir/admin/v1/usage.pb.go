@@ -780,10 +780,12 @@ func (x *NamespaceTotal) GetCutoff() uint64 {
 }
 
 type SampleCrossingsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Partition     string                 `protobuf:"bytes,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	DurationMs    uint32                 `protobuf:"varint,3,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Namespace  string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Partition  string                 `protobuf:"bytes,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	DurationMs uint32                 `protobuf:"varint,3,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	// The namespace would be conditional.
+	Conditional   bool `protobuf:"varint,4,opt,name=conditional,proto3" json:"conditional,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -839,11 +841,19 @@ func (x *SampleCrossingsRequest) GetDurationMs() uint32 {
 	return 0
 }
 
+func (x *SampleCrossingsRequest) GetConditional() bool {
+	if x != nil {
+		return x.Conditional
+	}
+	return false
+}
+
 type SampleCrossingsResponse struct {
 	state     protoimpl.MessageState              `protogen:"open.v1"`
 	Crossings []*SampleCrossingsResponse_Crossing `protobuf:"bytes,1,rep,name=crossings,proto3" json:"crossings,omitempty"`
 	// How many programs were observed.
-	Observed      uint64 `protobuf:"varint,2,opt,name=observed,proto3" json:"observed,omitempty"`
+	Observed      uint64                                 `protobuf:"varint,2,opt,name=observed,proto3" json:"observed,omitempty"`
+	Alternatives  []*SampleCrossingsResponse_Alternative `protobuf:"bytes,3,rep,name=alternatives,proto3" json:"alternatives,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -890,6 +900,13 @@ func (x *SampleCrossingsResponse) GetObserved() uint64 {
 		return x.Observed
 	}
 	return 0
+}
+
+func (x *SampleCrossingsResponse) GetAlternatives() []*SampleCrossingsResponse_Alternative {
+	if x != nil {
+		return x.Alternatives
+	}
+	return nil
 }
 
 type SampleCrossingsResponse_Crossing struct {
@@ -961,6 +978,77 @@ func (x *SampleCrossingsResponse_Crossing) GetKeys() [][]byte {
 		return x.Keys
 	}
 	return nil
+}
+
+// Alternative is what the observed commands would do under a partition rule.
+type SampleCrossingsResponse_Alternative struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Partition string                 `protobuf:"bytes,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	// How many would fail, and how many others would run as transactions over partitions.
+	Failures  uint64 `protobuf:"varint,2,opt,name=failures,proto3" json:"failures,omitempty"`
+	Crossings uint64 `protobuf:"varint,3,opt,name=crossings,proto3" json:"crossings,omitempty"`
+	// How many partitions the observed keys would have, counted up to a limit.
+	Partitions    uint32 `protobuf:"varint,4,opt,name=partitions,proto3" json:"partitions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SampleCrossingsResponse_Alternative) Reset() {
+	*x = SampleCrossingsResponse_Alternative{}
+	mi := &file_kvasir_admin_v1_usage_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SampleCrossingsResponse_Alternative) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SampleCrossingsResponse_Alternative) ProtoMessage() {}
+
+func (x *SampleCrossingsResponse_Alternative) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_usage_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SampleCrossingsResponse_Alternative.ProtoReflect.Descriptor instead.
+func (*SampleCrossingsResponse_Alternative) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_usage_proto_rawDescGZIP(), []int{12, 1}
+}
+
+func (x *SampleCrossingsResponse_Alternative) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+func (x *SampleCrossingsResponse_Alternative) GetFailures() uint64 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
+func (x *SampleCrossingsResponse_Alternative) GetCrossings() uint64 {
+	if x != nil {
+		return x.Crossings
+	}
+	return 0
+}
+
+func (x *SampleCrossingsResponse_Alternative) GetPartitions() uint32 {
+	if x != nil {
+		return x.Partitions
+	}
+	return 0
 }
 
 var File_kvasir_admin_v1_usage_proto protoreflect.FileDescriptor
@@ -1037,20 +1125,29 @@ const file_kvasir_admin_v1_usage_proto_rawDesc = "" +
 	"\x0eNamespaceTotal\x12!\n" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x16\n" +
-	"\x06cutoff\x18\x03 \x01(\x06R\x06cutoff\"u\n" +
+	"\x06cutoff\x18\x03 \x01(\x06R\x06cutoff\"\x97\x01\n" +
 	"\x16SampleCrossingsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\tR\tpartition\x12\x1f\n" +
 	"\vduration_ms\x18\x03 \x01(\rR\n" +
-	"durationMs\"\xf0\x01\n" +
+	"durationMs\x12 \n" +
+	"\vconditional\x18\x04 \x01(\bR\vconditional\"\xd2\x03\n" +
 	"\x17SampleCrossingsResponse\x12O\n" +
 	"\tcrossings\x18\x01 \x03(\v21.kvasir.admin.v1.SampleCrossingsResponse.CrossingR\tcrossings\x12\x1a\n" +
-	"\bobserved\x18\x02 \x01(\x04R\bobserved\x1ah\n" +
+	"\bobserved\x18\x02 \x01(\x04R\bobserved\x12X\n" +
+	"\falternatives\x18\x03 \x03(\v24.kvasir.admin.v1.SampleCrossingsResponse.AlternativeR\falternatives\x1ah\n" +
 	"\bCrossing\x12\x18\n" +
 	"\acommand\x18\x01 \x01(\tR\acommand\x12\x18\n" +
 	"\afailure\x18\x02 \x01(\tR\afailure\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x04R\x05count\x12\x12\n" +
-	"\x04keys\x18\x04 \x03(\fR\x04keys2\xcf\x02\n" +
+	"\x04keys\x18\x04 \x03(\fR\x04keys\x1a\x85\x01\n" +
+	"\vAlternative\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\tR\tpartition\x12\x1a\n" +
+	"\bfailures\x18\x02 \x01(\x04R\bfailures\x12\x1c\n" +
+	"\tcrossings\x18\x03 \x01(\x04R\tcrossings\x12\x1e\n" +
+	"\n" +
+	"partitions\x18\x04 \x01(\rR\n" +
+	"partitions2\xcf\x02\n" +
 	"\fUsageService\x12i\n" +
 	"\x0fGetNamespaceUse\x12'.kvasir.admin.v1.GetNamespaceUseRequest\x1a(.kvasir.admin.v1.GetNamespaceUseResponse\"\x03\x90\x02\x01\x12i\n" +
 	"\x0fGetSlowRequests\x12'.kvasir.admin.v1.GetSlowRequestsRequest\x1a(.kvasir.admin.v1.GetSlowRequestsResponse\"\x03\x90\x02\x01\x12i\n" +
@@ -1070,24 +1167,25 @@ func file_kvasir_admin_v1_usage_proto_rawDescGZIP() []byte {
 	return file_kvasir_admin_v1_usage_proto_rawDescData
 }
 
-var file_kvasir_admin_v1_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_kvasir_admin_v1_usage_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_kvasir_admin_v1_usage_proto_goTypes = []any{
-	(*GetNamespaceUseRequest)(nil),           // 0: kvasir.admin.v1.GetNamespaceUseRequest
-	(*GetNamespaceUseResponse)(nil),          // 1: kvasir.admin.v1.GetNamespaceUseResponse
-	(*NamespaceUse)(nil),                     // 2: kvasir.admin.v1.NamespaceUse
-	(*GetSlowRequestsRequest)(nil),           // 3: kvasir.admin.v1.GetSlowRequestsRequest
-	(*GetSlowRequestsResponse)(nil),          // 4: kvasir.admin.v1.GetSlowRequestsResponse
-	(*SlowRequest)(nil),                      // 5: kvasir.admin.v1.SlowRequest
-	(*ExchangeSizesRequest)(nil),             // 6: kvasir.admin.v1.ExchangeSizesRequest
-	(*NamespaceSizes)(nil),                   // 7: kvasir.admin.v1.NamespaceSizes
-	(*AgeBucket)(nil),                        // 8: kvasir.admin.v1.AgeBucket
-	(*ExchangeSizesResponse)(nil),            // 9: kvasir.admin.v1.ExchangeSizesResponse
-	(*NamespaceTotal)(nil),                   // 10: kvasir.admin.v1.NamespaceTotal
-	(*SampleCrossingsRequest)(nil),           // 11: kvasir.admin.v1.SampleCrossingsRequest
-	(*SampleCrossingsResponse)(nil),          // 12: kvasir.admin.v1.SampleCrossingsResponse
-	nil,                                      // 13: kvasir.admin.v1.SlowRequest.SpentUsEntry
-	nil,                                      // 14: kvasir.admin.v1.NamespaceSizes.VnodesEntry
-	(*SampleCrossingsResponse_Crossing)(nil), // 15: kvasir.admin.v1.SampleCrossingsResponse.Crossing
+	(*GetNamespaceUseRequest)(nil),              // 0: kvasir.admin.v1.GetNamespaceUseRequest
+	(*GetNamespaceUseResponse)(nil),             // 1: kvasir.admin.v1.GetNamespaceUseResponse
+	(*NamespaceUse)(nil),                        // 2: kvasir.admin.v1.NamespaceUse
+	(*GetSlowRequestsRequest)(nil),              // 3: kvasir.admin.v1.GetSlowRequestsRequest
+	(*GetSlowRequestsResponse)(nil),             // 4: kvasir.admin.v1.GetSlowRequestsResponse
+	(*SlowRequest)(nil),                         // 5: kvasir.admin.v1.SlowRequest
+	(*ExchangeSizesRequest)(nil),                // 6: kvasir.admin.v1.ExchangeSizesRequest
+	(*NamespaceSizes)(nil),                      // 7: kvasir.admin.v1.NamespaceSizes
+	(*AgeBucket)(nil),                           // 8: kvasir.admin.v1.AgeBucket
+	(*ExchangeSizesResponse)(nil),               // 9: kvasir.admin.v1.ExchangeSizesResponse
+	(*NamespaceTotal)(nil),                      // 10: kvasir.admin.v1.NamespaceTotal
+	(*SampleCrossingsRequest)(nil),              // 11: kvasir.admin.v1.SampleCrossingsRequest
+	(*SampleCrossingsResponse)(nil),             // 12: kvasir.admin.v1.SampleCrossingsResponse
+	nil,                                         // 13: kvasir.admin.v1.SlowRequest.SpentUsEntry
+	nil,                                         // 14: kvasir.admin.v1.NamespaceSizes.VnodesEntry
+	(*SampleCrossingsResponse_Crossing)(nil),    // 15: kvasir.admin.v1.SampleCrossingsResponse.Crossing
+	(*SampleCrossingsResponse_Alternative)(nil), // 16: kvasir.admin.v1.SampleCrossingsResponse.Alternative
 }
 var file_kvasir_admin_v1_usage_proto_depIdxs = []int32{
 	2,  // 0: kvasir.admin.v1.GetNamespaceUseResponse.namespaces:type_name -> kvasir.admin.v1.NamespaceUse
@@ -1098,19 +1196,20 @@ var file_kvasir_admin_v1_usage_proto_depIdxs = []int32{
 	8,  // 5: kvasir.admin.v1.NamespaceSizes.ages:type_name -> kvasir.admin.v1.AgeBucket
 	10, // 6: kvasir.admin.v1.ExchangeSizesResponse.namespaces:type_name -> kvasir.admin.v1.NamespaceTotal
 	15, // 7: kvasir.admin.v1.SampleCrossingsResponse.crossings:type_name -> kvasir.admin.v1.SampleCrossingsResponse.Crossing
-	0,  // 8: kvasir.admin.v1.UsageService.GetNamespaceUse:input_type -> kvasir.admin.v1.GetNamespaceUseRequest
-	3,  // 9: kvasir.admin.v1.UsageService.GetSlowRequests:input_type -> kvasir.admin.v1.GetSlowRequestsRequest
-	11, // 10: kvasir.admin.v1.UsageService.SampleCrossings:input_type -> kvasir.admin.v1.SampleCrossingsRequest
-	6,  // 11: kvasir.admin.v1.QuotaService.ExchangeSizes:input_type -> kvasir.admin.v1.ExchangeSizesRequest
-	1,  // 12: kvasir.admin.v1.UsageService.GetNamespaceUse:output_type -> kvasir.admin.v1.GetNamespaceUseResponse
-	4,  // 13: kvasir.admin.v1.UsageService.GetSlowRequests:output_type -> kvasir.admin.v1.GetSlowRequestsResponse
-	12, // 14: kvasir.admin.v1.UsageService.SampleCrossings:output_type -> kvasir.admin.v1.SampleCrossingsResponse
-	9,  // 15: kvasir.admin.v1.QuotaService.ExchangeSizes:output_type -> kvasir.admin.v1.ExchangeSizesResponse
-	12, // [12:16] is the sub-list for method output_type
-	8,  // [8:12] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	16, // 8: kvasir.admin.v1.SampleCrossingsResponse.alternatives:type_name -> kvasir.admin.v1.SampleCrossingsResponse.Alternative
+	0,  // 9: kvasir.admin.v1.UsageService.GetNamespaceUse:input_type -> kvasir.admin.v1.GetNamespaceUseRequest
+	3,  // 10: kvasir.admin.v1.UsageService.GetSlowRequests:input_type -> kvasir.admin.v1.GetSlowRequestsRequest
+	11, // 11: kvasir.admin.v1.UsageService.SampleCrossings:input_type -> kvasir.admin.v1.SampleCrossingsRequest
+	6,  // 12: kvasir.admin.v1.QuotaService.ExchangeSizes:input_type -> kvasir.admin.v1.ExchangeSizesRequest
+	1,  // 13: kvasir.admin.v1.UsageService.GetNamespaceUse:output_type -> kvasir.admin.v1.GetNamespaceUseResponse
+	4,  // 14: kvasir.admin.v1.UsageService.GetSlowRequests:output_type -> kvasir.admin.v1.GetSlowRequestsResponse
+	12, // 15: kvasir.admin.v1.UsageService.SampleCrossings:output_type -> kvasir.admin.v1.SampleCrossingsResponse
+	9,  // 16: kvasir.admin.v1.QuotaService.ExchangeSizes:output_type -> kvasir.admin.v1.ExchangeSizesResponse
+	13, // [13:17] is the sub-list for method output_type
+	9,  // [9:13] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_usage_proto_init() }
@@ -1124,7 +1223,7 @@ func file_kvasir_admin_v1_usage_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_usage_proto_rawDesc), len(file_kvasir_admin_v1_usage_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

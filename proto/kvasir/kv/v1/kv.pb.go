@@ -2072,7 +2072,10 @@ type CommitRequest struct {
 	// for each other, the older one continues.
 	Age uint64 `protobuf:"fixed64,7,opt,name=age,proto3" json:"age,omitempty"`
 	// As in GetRequest.
-	Raw           bool `protobuf:"varint,8,opt,name=raw,proto3" json:"raw,omitempty"`
+	Raw bool `protobuf:"varint,8,opt,name=raw,proto3" json:"raw,omitempty"`
+	// Unless it is 0, the request fails with NAMESPACE_CHANGED if the namespace has another identifier.
+	// The keys of raw pages are valid only under the partition rule for which they were made.
+	NamespaceId   uint32 `protobuf:"varint,9,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2163,6 +2166,13 @@ func (x *CommitRequest) GetRaw() bool {
 	return false
 }
 
+func (x *CommitRequest) GetNamespaceId() uint32 {
+	if x != nil {
+		return x.NamespaceId
+	}
+	return 0
+}
+
 type CommitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// That of the first key. Its version is that of all writes.
@@ -2225,7 +2235,9 @@ type GetAllRequest struct {
 	Token     uint64                 `protobuf:"fixed64,3,opt,name=token,proto3" json:"token,omitempty"`
 	Epoch     uint64                 `protobuf:"fixed64,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// As in GetRequest.
-	Raw           bool `protobuf:"varint,5,opt,name=raw,proto3" json:"raw,omitempty"`
+	Raw bool `protobuf:"varint,5,opt,name=raw,proto3" json:"raw,omitempty"`
+	// As in CommitRequest.
+	NamespaceId   uint32 `protobuf:"varint,6,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2293,6 +2305,13 @@ func (x *GetAllRequest) GetRaw() bool {
 		return x.Raw
 	}
 	return false
+}
+
+func (x *GetAllRequest) GetNamespaceId() uint32 {
+	if x != nil {
+		return x.NamespaceId
+	}
+	return 0
 }
 
 type GetAllResponse struct {
@@ -4110,7 +4129,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\"Z\n" +
 	"\rBatchResponse\x123\n" +
 	"\aresults\x18\x01 \x03(\v2\x19.kvasir.kv.v1.BatchResultR\aresults\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\"\x82\x02\n" +
+	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\"\xa5\x02\n" +
 	"\rCommitRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12<\n" +
 	"\n" +
@@ -4121,16 +4140,18 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05trace\x18\x05 \x01(\bR\x05trace\x12/\n" +
 	"\aattempt\x18\x06 \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\x12\x10\n" +
 	"\x03age\x18\a \x01(\x06R\x03age\x12\x10\n" +
-	"\x03raw\x18\b \x01(\bR\x03raw\"[\n" +
+	"\x03raw\x18\b \x01(\bR\x03raw\x12!\n" +
+	"\fnamespace_id\x18\t \x01(\rR\vnamespaceId\"[\n" +
 	"\x0eCommitResponse\x12/\n" +
 	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\x12\x18\n" +
-	"\anumbers\x18\x02 \x03(\x12R\anumbers\"\x7f\n" +
+	"\anumbers\x18\x02 \x03(\x12R\anumbers\"\xa2\x01\n" +
 	"\rGetAllRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x10\n" +
-	"\x03raw\x18\x05 \x01(\bR\x03raw\"C\n" +
+	"\x03raw\x18\x05 \x01(\bR\x03raw\x12!\n" +
+	"\fnamespace_id\x18\x06 \x01(\rR\vnamespaceId\"C\n" +
 	"\x0eGetAllResponse\x121\n" +
 	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xff\x03\n" +
 	"\vScanRequest\x12\x1c\n" +

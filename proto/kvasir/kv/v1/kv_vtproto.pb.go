@@ -1648,6 +1648,11 @@ func (m *CommitRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.NamespaceId != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.NamespaceId))
+		i--
+		dAtA[i] = 0x48
+	}
 	if m.Raw {
 		i--
 		if m.Raw {
@@ -1811,6 +1816,11 @@ func (m *GetAllRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.NamespaceId != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.NamespaceId))
+		i--
+		dAtA[i] = 0x30
 	}
 	if m.Raw {
 		i--
@@ -4287,6 +4297,9 @@ func (m *CommitRequest) SizeVT() (n int) {
 	if m.Raw {
 		n += 2
 	}
+	if m.NamespaceId != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.NamespaceId))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -4336,6 +4349,9 @@ func (m *GetAllRequest) SizeVT() (n int) {
 	}
 	if m.Raw {
 		n += 2
+	}
+	if m.NamespaceId != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.NamespaceId))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -9338,6 +9354,25 @@ func (m *CommitRequest) UnmarshalVTUnsafe(dAtA []byte) error {
 				}
 			}
 			m.Raw = bool(v != 0)
+		case 9:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field NamespaceId", wireType)
+			}
+			m.NamespaceId = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.NamespaceId |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -9661,6 +9696,25 @@ func (m *GetAllRequest) UnmarshalVTUnsafe(dAtA []byte) error {
 				}
 			}
 			m.Raw = bool(v != 0)
+		case 6:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field NamespaceId", wireType)
+			}
+			m.NamespaceId = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.NamespaceId |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -811,6 +811,8 @@ type Propose struct {
 	Resolved []*Transaction `protobuf:"bytes,11,rep,name=resolved,proto3" json:"resolved,omitempty"`
 	// The name under which the sender knows the namespace.
 	NamespaceName string `protobuf:"bytes,12,opt,name=namespace_name,json=namespaceName,proto3" json:"namespace_name,omitempty"`
+	// The time of the cluster, in milliseconds, after which the change gets no further round, or 0.
+	StartByMs     int64 `protobuf:"varint,13,opt,name=start_by_ms,json=startByMs,proto3" json:"start_by_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -927,6 +929,13 @@ func (x *Propose) GetNamespaceName() string {
 		return x.NamespaceName
 	}
 	return ""
+}
+
+func (x *Propose) GetStartByMs() int64 {
+	if x != nil {
+		return x.StartByMs
+	}
+	return 0
 }
 
 // Transaction is a record.Transaction.
@@ -3643,7 +3652,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\vcertificate\x18\x03 \x01(\x06R\vcertificate\x12\x18\n" +
 	"\apromise\x18\x04 \x01(\x06R\apromise\x12\x14\n" +
 	"\x05clock\x18\x05 \x01(\x06R\x05clock\x12.\n" +
-	"\x04rows\x18\x06 \x01(\v2\x1a.kvasir.replica.v1.RowPageR\x04rows\"\xa4\x03\n" +
+	"\x04rows\x18\x06 \x01(\v2\x1a.kvasir.replica.v1.RowPageR\x04rows\"\xc4\x03\n" +
 	"\aPropose\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x1a\n" +
 	"\bregister\x18\x02 \x01(\fR\bregister\x121\n" +
@@ -3658,7 +3667,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x05flush\x18\n" +
 	" \x01(\bR\x05flush\x12:\n" +
 	"\bresolved\x18\v \x03(\v2\x1e.kvasir.replica.v1.TransactionR\bresolved\x12%\n" +
-	"\x0enamespace_name\x18\f \x01(\tR\rnamespaceName\"O\n" +
+	"\x0enamespace_name\x18\f \x01(\tR\rnamespaceName\x12\x1e\n" +
+	"\vstart_by_ms\x18\r \x01(\x03R\tstartByMs\"O\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1a\n" +
 	"\bcontents\x18\x02 \x01(\aR\bcontents\x12\x14\n" +

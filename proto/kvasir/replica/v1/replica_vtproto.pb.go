@@ -647,6 +647,11 @@ func (m *Propose) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.StartByMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.StartByMs))
+		i--
+		dAtA[i] = 0x68
+	}
 	if len(m.NamespaceName) > 0 {
 		i -= len(m.NamespaceName)
 		copy(dAtA[i:], m.NamespaceName)
@@ -3770,6 +3775,9 @@ func (m *Propose) SizeVT() (n int) {
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.StartByMs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.StartByMs))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -6767,6 +6775,25 @@ func (m *Propose) UnmarshalVTUnsafe(dAtA []byte) error {
 			}
 			m.NamespaceName = stringValue
 			iNdEx = postIndex
+		case 13:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field StartByMs", wireType)
+			}
+			m.StartByMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.StartByMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
