@@ -95,8 +95,8 @@ the standby, and keeps its records in NAME-before. Until then, keep applications
 		Example: "  kvctl standby promote -n orders --yes",
 	}, cluster, func(ctx context.Context, own *side, namespace string, _ []string) error {
 		r, err := own.standby(ctx, namespace)
-		if err == nil && endOf(r).Role == topology.Following && r.GetMoment() != 0 {
-			err = term.Confirm(fmt.Sprintf("Do you want to promote namespace %s, and lose what %s has written after %s?", namespace, endOf(r).Peer, momentText(r.GetMomentMs())))
+		if err == nil && endOf(r).Role == topology.Following {
+			err = confirmPromotion(term, namespace, r)
 		} else if err == nil && endOf(r).Role == topology.Primary {
 			return terminal.Usagef("namespace %s is the primary in this cluster already: to promote its standby, add --context %s", namespace, endOf(r).Peer)
 		}
@@ -109,10 +109,24 @@ the standby, and keeps its records in NAME-before. Until then, keep applications
 		if err != nil {
 			return err
 		}
+		if r.GetPair().GetMoment() == 0 {
+			return fmt.Errorf("namespace %s is the primary in %s now, but its point in time is unknown, because the orchestrators were recovered during the promotion", namespace, own.name)
+		}
 		at := uint64(own.t.Settings.TimeAhead.Wall(hlc.Timestamp(r.GetPair().GetMoment()).Millis()))
 		return term.PrintLine(display.Object{"namespace", namespace, "primary", own.name, "writes_up_to", display.TimeDoc(at)},
 			"namespace %s is the primary in %s now; it has the writes of %s up to %s", namespace, own.name, endOf(r).Peer, momentText(at))
 	}))
+}
+
+// confirmPromotion asks whether to lose the writes after a standby's moment. It refuses if that moment is not known.
+func confirmPromotion(term *terminal.Terminal, namespace string, r *adminv1.GetStandbyResponse) error {
+	switch {
+	case r.GetMomentUnreadable():
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "%s", r.GetProblem())
+	case r.GetMoment() == 0:
+		return topology.ErrNoMoment(namespace, endOf(r).Peer)
+	}
+	return term.Confirm(fmt.Sprintf("Do you want to promote namespace %s, and lose what %s has written after %s?", namespace, endOf(r).Peer, momentText(r.GetMomentMs())))
 }
 
 func momentText(millis uint64) string {

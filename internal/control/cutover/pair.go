@@ -99,20 +99,22 @@ func yield(s *clusterstate.State, ns topology.Namespace, peer *adminv1.GetStandb
 	case other.Role == topology.Following && was == topology.Following:
 		ns.Standby.Role, pair.HandedOver, what = topology.Promoting, true, fmt.Sprintf("cluster %s has handed over", ns.Standby.Peer)
 	case was == topology.Primary: // it may have writes that the other one lacks
-		pair.Keep, pair.Moment = true, max(peer.GetPair().GetMoment(), 1)
+		// The other one has written nothing of its own up to its floor.
+		pair.Keep, pair.Moment = true, cmp.Or(noted(peer.GetPair().GetMoment()), peer.GetNamespace().GetFloor())
 	}
 	return newCommand(s, ns.Name, what).update(ns).pair(pair).Command
 }
 
-// ChangePair returns the command for a request. It is nil if there is nothing to change. Errors are *topology.Refusal.
-func ChangePair(s *clusterstate.State, r *adminv1.ChangeStandbyRequest) (*topologyv1.Command, error) {
+// ChangePair returns the command for a request. It is nil if there is nothing to change. For a promotion, moment is the result of
+// Runner.Moment. Errors are *topology.Refusal.
+func ChangePair(s *clusterstate.State, r *adminv1.ChangeStandbyRequest, moment uint64) (*topologyv1.Command, error) {
 	t, name := s.Topology, r.GetName()
 	if t.Namespace(name) == nil {
 		return nil, topology.ErrNamespaceNotFound(name)
 	}
 	ns, pair := *t.Namespace(name), cmp.Or(proto.CloneOf(s.Pair(name)), &topologyv1.Pair{Namespace: name})
 	refuse := func(format string, args ...any) (*topologyv1.Command, error) {
-		return nil, topology.Refuse(topology.Precondition, ReasonStandby, fmt.Sprintf("namespace %s ", name)+fmt.Sprintf(format, args...), "namespace", name)
+		return nil, topology.Refuse(topology.Precondition, topology.ReasonCannotPair, fmt.Sprintf("namespace %s ", name)+fmt.Sprintf(format, args...), "namespace", name)
 	}
 	role, peer := ns.Standby.Role, ns.Standby.Peer
 	switch action := r.GetAction(); {
@@ -137,15 +139,13 @@ func ChangePair(s *clusterstate.State, r *adminv1.ChangeStandbyRequest) (*topolo
 		return nil, topology.Refuse(topology.Invalid, kverror.ReasonBadRequest, "the request has no change")
 	case role != topology.Following:
 		return nil, nil
-	case s.Pair(name) != nil && pair.GetMoment() == 0:
-		return refuse("has never had all records of cluster %s, so there is nothing to promote: restore a backup instead", peer)
+	case moment == 0:
+		return nil, topology.ErrNoMoment(name, peer)
 	}
+	pair.Moment = max(pair.Moment, moment)
 	ns.Standby.Role, ns.Standby.Generation, pair.HandedOver = topology.Promoting, ns.Standby.Generation+1, false
 	return newCommand(s, name, "is being promoted without cluster "+peer).update(ns).pair(pair).Command, nil
 }
-
-// ReasonStandby is the reason of refusals to change a pair.
-const ReasonStandby = "CANNOT_PAIR"
 
 func addPair(s *clusterstate.State, ns topology.Namespace, add *adminv1.ChangeStandbyRequest_Add) (*topologyv1.Command, error) {
 	t, end, pair, why := s.Topology, topology.StandbyFromProto(add.GetStandby()), proto.CloneOf(add.GetPair()), ""
@@ -164,12 +164,12 @@ func addPair(s *clusterstate.State, ns topology.Namespace, add *adminv1.ChangeSt
 	case ns.Standby.Role != topology.Unpaired && old.GetId() != 0 && old.GetId() != pair.GetId():
 		why = fmt.Sprintf("is paired with cluster %s: first run kvctl standby rm -n %s", ns.Standby.Peer, ns.Name)
 	case ns.Standby.Role != topology.Unpaired:
-		renewed := cmp.Or(proto.CloneOf(old), &topologyv1.Pair{Namespace: ns.Name, Keep: true, Moment: 1})
+		renewed := cmp.Or(proto.CloneOf(old), &topologyv1.Pair{Namespace: ns.Name, Keep: true})
 		renewed.Id, renewed.Route, ns.Standby.Peer = pair.GetId(), pair.GetRoute(), end.Peer
 		return newCommand(s, ns.Name, "has a new route to cluster "+end.Peer).update(ns).pair(renewed).Command, nil
 	}
 	if why != "" {
-		return nil, topology.Refuse(topology.Precondition, ReasonStandby, fmt.Sprintf("namespace %s %s", ns.Name, why), "namespace", ns.Name)
+		return nil, topology.Refuse(topology.Precondition, topology.ReasonCannotPair, fmt.Sprintf("namespace %s %s", ns.Name, why), "namespace", ns.Name)
 	}
 	if err := t.CheckNoCopier(&ns, "be paired"); err != nil {
 		return nil, err
@@ -182,7 +182,7 @@ func addPair(s *clusterstate.State, ns topology.Namespace, add *adminv1.ChangeSt
 }
 
 // Describe returns this cluster's end of a pair.
-func (r *Runner) Describe(s *clusterstate.State, ns *topology.Namespace) *adminv1.GetStandbyResponse {
+func (r *Runner) Describe(ctx context.Context, s *clusterstate.State, ns *topology.Namespace) *adminv1.GetStandbyResponse {
 	known := r.statusOf(func(j *job) bool { return j.operation == 0 && j.namespace == ns.ID && j.standby == ns.Standby })
 	out := &adminv1.GetStandbyResponse{Namespace: ns.Proto(), Pair: proto.CloneOf(s.Pair(ns.Name))}
 	if out.Pair != nil {
@@ -193,12 +193,19 @@ func (r *Runner) Describe(s *clusterstate.State, ns *topology.Namespace) *adminv
 		out.Moment, out.MomentMs, out.Copying, out.CopiedBytes, out.Problem = p.GetMoment(), p.GetMomentMs(), p.GetCopying(), p.GetCopiedBytes(), cmp.Or(known.unreachable, p.GetProblem())
 		return out
 	}
-	out.Moment, out.Source = max(known.momentOf(ns.ID), out.Pair.GetMoment()), s.Checkpoint(ns.ID).GetSource()
+	out.Moment, out.Source = known.momentOf(ns.ID), s.Checkpoint(ns.ID).GetSource()
+	var unreadable error
+	if out.Moment == 0 { // no copier has reported one to this leader
+		out.Moment, unreadable = r.Moment(ctx, s, ns)
+	}
 	if out.Moment != 0 {
 		out.MomentMs = uint64(wallMillis(s, out.Moment))
 	}
 	if out.Problem = cmp.Or(known.copier.GetStalled(), known.waitsFor); ns.Standby.Role == topology.Following { // a promotion needs no peer
 		out.Problem = cmp.Or(known.unreachable, out.Problem)
+	}
+	if unreadable != nil {
+		out.Problem, out.MomentUnreadable = kverror.AsError(unreadable).Message, true
 	}
 	if out.Copying = s.Topology.Replacement(ns.ID) != nil || out.Source == 0; out.Copying {
 		out.CopiedBytes = known.copier.GetCheckpoint().GetBytes()

@@ -198,12 +198,12 @@ func (j *job) promote(ctx context.Context) (err error) {
 		}
 		ns.Standby.Role, ns.CopierTerm, ns.Floor, ns.Feed = topology.Primary, 0, hlc.Timestamp(last.GetFloor()), ns.Feed.ForCopier()
 		cmd := newCommand(s, j.name, "is the primary now").update(ns)
-		if pair := proto.CloneOf(s.Pair(j.name)); pair != nil {
-			pair.Moment, pair.Keep = max(pair.Moment, last.GetMoment()), false
+		pair := cmp.Or(proto.CloneOf(s.Pair(j.name)), &topologyv1.Pair{Namespace: j.name})
+		pair.Moment, pair.Keep = max(noted(pair.Moment), last.GetMoment()), false
+		if pair.Moment != 0 { // only a recovery during the promotion loses it
 			cmd.Change.What += fmt.Sprintf(", with the writes of cluster %s up to %s", ns.Standby.Peer, timeText(s, pair.Moment))
-			cmd.pair(pair)
 		}
-		return cmd.Command, nil
+		return cmd.pair(pair).Command, nil
 	})
 	return err
 }

@@ -57,8 +57,12 @@ func (s controlService) ConvertNamespace(ctx context.Context, r *adminv1.Convert
 }
 
 func (s controlService) ChangeStandby(ctx context.Context, r *adminv1.ChangeStandbyRequest) (*adminv1.ChangeStandbyResponse, error) {
+	moment, err := s.momentToPromote(ctx, r)
+	if err != nil {
+		return nil, err
+	}
 	state, err := unlessNil(ctx, s.o.changeFor, func(state *clusterstate.State) (*topologyv1.Command, error) {
-		cmd, err := cutover.ChangePair(state, r)
+		cmd, err := cutover.ChangePair(state, r, moment)
 		if err == nil && r.GetAdd() != nil {
 			err = addLinksNamespace(state, cmd)
 		}
@@ -70,7 +74,20 @@ func (s controlService) ChangeStandby(ctx context.Context, r *adminv1.ChangeStan
 	return &adminv1.ChangeStandbyResponse{Epoch: state.Topology.Epoch}, nil
 }
 
-func (s controlService) GetStandby(_ context.Context, r *adminv1.GetStandbyRequest) (*adminv1.GetStandbyResponse, error) {
+// momentToPromote returns the moment of the standby that a request promotes, and 0 for all other requests.
+func (s controlService) momentToPromote(ctx context.Context, r *adminv1.ChangeStandbyRequest) (uint64, error) {
+	state := s.o.machine.state.Load()
+	if state == nil || r.GetAction() != adminv1.ChangeStandbyRequest_ACTION_PROMOTE {
+		return 0, nil
+	}
+	ns := state.Topology.Namespace(r.GetName())
+	if ns == nil || ns.Standby.Role != topology.Following {
+		return 0, nil
+	}
+	return s.o.cutovers.Moment(ctx, state, ns)
+}
+
+func (s controlService) GetStandby(ctx context.Context, r *adminv1.GetStandbyRequest) (*adminv1.GetStandbyResponse, error) {
 	state := s.o.machine.state.Load()
 	if state == nil {
 		return nil, noLeader()
@@ -79,5 +96,5 @@ func (s controlService) GetStandby(_ context.Context, r *adminv1.GetStandbyReque
 	if ns == nil {
 		return nil, topology.ErrNamespaceNotFound(r.GetNamespace())
 	}
-	return s.o.cutovers.Describe(state, ns), nil
+	return s.o.cutovers.Describe(ctx, state, ns), nil
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
@@ -103,6 +104,17 @@ func (t *Topology) SendsCopy(ns *Namespace) bool {
 // CopierFeed is the least for how long the source of a copier keeps its changes.
 const CopierFeed = 10 * time.Minute
 
+// RedoLogKey returns the key, in LinksNamespace, of the head of a standby's redo log.
+func RedoLogKey(standby uint32) []byte { return fmt.Appendf(nil, "standby/%d", standby) }
+
+// MomentOf returns the watermark of a checkpoint if the target has a state of the source there, and else 0.
+func MomentOf(at *topologyv1.Checkpoint) uint64 {
+	if at.GetHorizon() == 0 || (at.GetWatermark() < at.GetHorizon() && !mutant.On("moment-before-horizon")) {
+		return 0
+	}
+	return at.GetWatermark()
+}
+
 // ForCopier returns a feed that a copier can read.
 func (f Feed) ForCopier() Feed {
 	f.Keep, f.KeysOnly = max(f.Keep, CopierFeed), false
@@ -171,6 +183,17 @@ func (t *Topology) Converted(name string, conditional bool, rule string) (Namesp
 
 // ReasonCannotConvert is the reason of the errors that rule a conversion out.
 const ReasonCannotConvert = "CANNOT_CONVERT"
+
+// ReasonCannotPair is the reason of refusals to change a pair.
+const ReasonCannotPair = "CANNOT_PAIR"
+
+// ErrNoMoment is the refusal to promote a standby that has no known point in time.
+func ErrNoMoment(name, peer string) error {
+	return Refuse(Precondition, ReasonCannotPair, fmt.Sprintf(
+		"namespace %s is not known ever to have had all records of cluster %s, so it cannot be promoted: restore a backup instead; "+
+			"or, to use the records that it has, run kvctl standby rm -n %[3]s, and then kvctl namespace set %[3]s --read-only=false",
+		name, peer, parse.ShellWord(name)), "namespace", name)
+}
 
 // Unfit returns why a record of the namespace cannot be stored in one of another kind, to follow its key in a sentence, or "".
 func (ns *Namespace) Unfit(other *Namespace, key, value []byte) string {
