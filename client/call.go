@@ -206,6 +206,8 @@ func (r *request) classify(e *kverror.Error) retryDecision {
 	case e.Reason == kverror.ReasonRequestForgotten:
 		// Only now does the client know the time of the cluster. Another node would compete with this one for the key.
 		return retryDecision{next: retrySameNode}
+	case e.Reason == kverror.ReasonNamespaceChanged:
+		return retryDecision{next: stopRetrying} // the caller has made the request for another namespace
 	case e.Refused(), e.Decided(), r.replica != "" && e.Reason == kverror.ReasonNotOwner:
 		return retryDecision{next: stopRetrying} // a node that the caller named does not become a replica of the key by asking again
 	case e.NothingDone():

@@ -66,6 +66,7 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 			make: func(epoch, token uint64) *kvv1.SessionCall {
 				return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{
 					Namespace: cc.namespace, Operations: wire, Token: token, Epoch: epoch, Trace: cc.trace, Attempt: at.proto(token), Age: age, Raw: cc.raw,
+					NamespaceId: cc.pinned,
 				}}}
 			},
 		})
@@ -112,7 +113,9 @@ func (c *Client) GetAll(ctx context.Context, keys [][]byte, opts ...CallOption) 
 	a, err := c.do(ctx, request{
 		key: wire[0], namespace: cc.namespace, retry: true,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
-			return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{Namespace: cc.namespace, Keys: wire, Token: token, Epoch: epoch, Raw: cc.raw}}}
+			return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{
+				Namespace: cc.namespace, Keys: wire, Token: token, Epoch: epoch, Raw: cc.raw, NamespaceId: cc.pinned,
+			}}}
 		},
 	})
 	if err != nil {

@@ -48,7 +48,7 @@ func (c *Client) newAttempt(ctx context.Context, cc *callConfig) (*attempt, erro
 		}
 	}
 	conditional, epoch := c.mayBeConditional(cc)
-	if !conditional {
+	if !conditional || !cc.startBy.IsZero() { // an identifier would lift the limit, and the user's next attempt would not have it
 		return nil, nil
 	}
 	at := newAttempt(epoch)
@@ -150,7 +150,7 @@ func (c *Client) change(ctx context.Context, method string, can optionSet, key [
 	if err != nil {
 		return answered{}, err
 	}
-	if at == nil && identified { // the cluster says what is wrong, or knows a newer namespace
+	if at == nil && identified && cc.startBy.IsZero() { // the cluster says what is wrong, or knows a newer namespace
 		at = newAttempt(c.view.Load().topology.Epoch)
 	}
 	return c.do(ctx, request{

@@ -25,11 +25,21 @@ func WithinNode(node rpc.OwnNode) Option { return func(c *config) { c.own = node
 // asked. So the user of the port, who repeats the write elsewhere after that time, is not overtaken by this attempt.
 func BeginWithinNode(by time.Time) CallOption { return func(c *callConfig) { c.startBy = by } }
 
+// PinWithinNode is for Kvasir's own ports. A transaction fails with the reason NAMESPACE_CHANGED once the name of its namespace belongs to
+// a namespace with another identifier.
+func PinWithinNode(namespaceID uint32) CallOption {
+	return func(c *callConfig) { c.pinned = namespaceID }
+}
+
 // RememberWithinNode is for Kvasir's own ports, which watch for many users. A watch remembers the changes of only so many keys, and may
 // deliver those of others again after a node has failed.
 func RememberWithinNode(keys int) CallOption {
 	return func(c *callConfig) { c.watch.maxDelivered = keys }
 }
+
+// StreamWithinNode is for Kvasir's own copies. An ordered watch holds back at most a few MiB of a transaction, and delivers a larger one as
+// it arrives. If the stream breaks before the next watermark, the watch fails, and its user has to begin again at the last watermark.
+func StreamWithinNode() CallOption { return func(c *callConfig) { c.watch.streams = true } }
 
 // ScanWithinNode is for Kvasir's own copies. A scan has small pages, and its keys are in order only within a partition.
 func ScanWithinNode() CallOption { return func(c *callConfig) { c.byVnodes = true } }
@@ -39,18 +49,12 @@ func (c *Client) doWithinNode(ctx context.Context, req request) (answered, error
 	if c.cfg.own.Serve == nil {
 		return answered{}, publicError(kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this node coordinates no writes: ask a data node"), "", false)
 	}
-	for {
-		a, err := c.sendDirect(ctx, req)
-		if err == nil {
-			return a, nil
-		}
+	a, err := c.sendDirect(ctx, req)
+	if err != nil {
 		e := kverror.AsError(err)
-		m := req.classify(e)
-		if m.next != retrySameNode || ctx.Err() != nil {
-			return a, publicError(e, c.cfg.own.Address, m.maybeDone)
-		}
-		c.observeTimestamp(req.attempt.failed(e, false))
+		return a, publicError(e, c.cfg.own.Address, req.classify(e).maybeDone)
 	}
+	return a, nil
 }
 
 // maxOverflowGets is how many gets take a link at once after the own node had no room for their values. Each keeps several copies of its

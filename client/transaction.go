@@ -19,6 +19,7 @@ type Transaction struct {
 	c         *Client
 	namespace string
 	raw       bool
+	pinned    uint32
 	// keys has the keys in the order in which they were first named.
 	keys    []string
 	reads   map[string]Value
@@ -50,7 +51,7 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 	defer cancel()
 	for tries := 0; ; tries++ {
 		began := time.Now()
-		tx := &Transaction{c: c, namespace: cc.namespace, raw: cc.raw, reads: map[string]Value{}, writes: map[string]Operation{}}
+		tx := &Transaction{c: c, namespace: cc.namespace, raw: cc.raw, pinned: cc.pinned, reads: map[string]Value{}, writes: map[string]Operation{}}
 		err := run(tx)
 		switch {
 		case tx.err != nil:
@@ -155,7 +156,7 @@ func (tx *Transaction) reread(ctx context.Context, all [][]byte) error {
 	for key := range tx.reads {
 		all = append(all, []byte(key))
 	}
-	values, err := tx.c.GetAll(ctx, all, Namespace(tx.namespace), func(cc *callConfig) { cc.raw = tx.raw })
+	values, err := tx.c.GetAll(ctx, all, Namespace(tx.namespace), func(cc *callConfig) { cc.raw, cc.pinned = tx.raw, tx.pinned })
 	for i, now := range values {
 		key := string(all[i])
 		before, read := tx.reads[key]

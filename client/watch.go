@@ -80,6 +80,7 @@ type watchConfig struct {
 	token                                 []byte
 	from, until                           time.Time
 	fromStart, inOrder, noList, raw, peek bool
+	streams                               bool
 	share, shares, maxDelivered           int
 	interrupted                           func(error)
 }
@@ -162,6 +163,10 @@ type watch struct {
 	namespace string
 	yield     func(Change, error) bool
 	listing   bool
+	// heldBytes is the size of the changes that holdBack has kept. torn is set from when it lets a part of a transaction through until
+	// the next watermark.
+	heldBytes int
+	torn      bool
 	// newest is the latest time of a change that was delivered.
 	newest uint64
 	// delivered has the last change of each key that was delivered above the watermark. The next stream sends these again.
@@ -203,7 +208,7 @@ func (w *watch) run(ctx context.Context) error {
 			if unknown++; unknown > 2*len(addresses) {
 				return publicError(kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "the nodes run a version of Kvasir without watches: upgrade them"), address, false)
 			}
-		} else if endsWatch(e) {
+		} else if endsWatch(e) || w.torn {
 			return publicError(e, address, false)
 		} else if w.interrupted != nil {
 			w.interrupted(publicError(e, address, false))
@@ -298,7 +303,16 @@ func (w *watch) holdBack(resp *kvv1.WatchResponse, held []*kvv1.Change) []*kvv1.
 	if !w.ordered() || w.listing || resp.GetListing() {
 		return nil
 	}
+	size := resp.SizeVT()
+	if len(held) == 0 {
+		w.heldBytes = 0
+	}
+	w.heldBytes += size
 	changes := append(held, resp.GetChanges()...)
+	if w.streams && w.heldBytes > maxHeldBytes {
+		resp.Changes, w.torn = changes, true
+		return nil
+	}
 	n := len(changes)
 	for resp.GetWatermark() == nil && !resp.GetPeeked() && n > 0 && changes[n-1].GetTimestamp() == changes[len(changes)-1].GetTimestamp() {
 		n--
@@ -306,8 +320,12 @@ func (w *watch) holdBack(resp *kvv1.WatchResponse, held []*kvv1.Change) []*kvv1.
 	if resp.Changes = changes[:n]; n == 0 {
 		return changes
 	}
+	w.heldBytes = size // the rest is a part of this response
 	return slices.Clone(changes[n:])
 }
+
+// maxHeldBytes is about the most that a watch with StreamWithinNode holds back.
+const maxHeldBytes = 8 << 20
 
 // deliver yields the contents of a response, and reports whether the caller wants more.
 func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
@@ -342,6 +360,7 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 	if w.ordered() && watermark.GetTimestamp() < w.newest {
 		return true
 	}
+	w.torn = false
 	return w.yield(Change{
 		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: watermark.GetTimestamp(), Time: time.UnixMilli(int64(watermark.GetTimeMs())), Stalled: watermark.GetStalled(),
 		Now: watermark.GetNow(),

@@ -96,8 +96,8 @@ func (shortFeed) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[k
 	})
 }
 
-// keysUntil returns the keys that a watch gets from a feed, up to second 3.
-func keysUntil(t *testing.T, feed kvv1.FeedServiceServer) string {
+// clientOf returns a client whose only endpoint is a feed.
+func clientOf(t *testing.T, feed kvv1.FeedServiceServer) *Client {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -105,9 +105,15 @@ func keysUntil(t *testing.T, feed kvv1.FeedServiceServer) string {
 	server := grpc.NewServer()
 	kvv1.RegisterFeedServiceServer(server, feed)
 	go server.Serve(l)
-	defer server.Stop()
+	t.Cleanup(server.Stop)
 	c := &Client{endpoints: []string{l.Addr().String()}, transport: rpc.Transport{Dial: rpc.NetDialer}, run: t.Context()}
 	c.view.Store(&view{topology: &topology.Topology{}})
+	return c
+}
+
+// keysUntil returns the keys that a watch gets from a feed, up to second 3.
+func keysUntil(t *testing.T, feed kvv1.FeedServiceServer) string {
+	c := clientOf(t, feed)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var keys []string
@@ -148,5 +154,37 @@ func (breakingFeed) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServe
 func TestABrokenStreamTearsNoTransaction(t *testing.T) {
 	if got := keysUntil(t, breakingFeed{}); got != "a b x y" {
 		t.Errorf("told %q", got)
+	}
+}
+
+// largeFeed breaks its first stream after 20 MiB of one transaction. The next stream has a watermark without it.
+type largeFeed struct {
+	kvv1.UnimplementedFeedServiceServer
+}
+
+func (largeFeed) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[kvv1.WatchResponse]) error {
+	if len(r.GetToken()) > 0 {
+		return stream.Send(&kvv1.WatchResponse{Watermark: &kvv1.Watermark{Timestamp: 3, TimeMs: 3000}})
+	}
+	err := stream.Send(&kvv1.WatchResponse{Watermark: &kvv1.Watermark{Token: []byte("t")}})
+	for i := range byte(20) {
+		write := &kvv1.Change{Key: []byte{i}, Value: make([]byte, 1<<20), Version: &kvv1.Version{Timestamp: 2}, Timestamp: 2}
+		err = errors.Join(err, stream.Send(&kvv1.WatchResponse{Changes: []*kvv1.Change{write}}))
+	}
+	return err
+}
+
+func TestACopyStreamsALargeTransaction(t *testing.T) {
+	stored, failed := 0, false
+	for change, err := range clientOf(t, largeFeed{}).Watch(t.Context(), Range{}, Until(time.Unix(3, 0)), StreamWithinNode()) {
+		failed = err != nil
+		if change.Kind == Stored {
+			stored++
+		} else if change.Kind == Watermark && stored > 0 {
+			t.Error("a watermark follows a part of a transaction")
+		}
+	}
+	if held := 20 - stored; held > maxHeldBytes>>20 || !failed {
+		t.Errorf("the watch has held back %d MiB; it has failed: %t", held, failed)
 	}
 }

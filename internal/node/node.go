@@ -352,7 +352,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.copier = &copier.Service{Config: copier.Config{
 		Self: n.id.Incarnation, Topology: n.fence.Topology, Clock: n.clock, Coordinator: n.coordinator, Refresh: n.topologies.Refresh, Applied: n.topologies.Applied,
-		Connect: n.newClient, Dial: cfg.Seams.Dial, BytesPerSecond: cfg.MoveBytesPerSecond, Reads: n.replica.ClientReads,
+		Connect: n.newClient, Dial: cfg.Seams.Dial, BytesPerSecond: cfg.MoveBytesPerSecond, Reads: n.replica.ClientReads, Usage: n.usage,
 	}}
 	n.collector = antientropy.NewCollector(antientropy.CollectorConfig{
 		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,

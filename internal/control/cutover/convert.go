@@ -3,6 +3,7 @@ package cutover
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -66,6 +67,8 @@ func (j *job) fillAndSwitch(ctx context.Context) (err error) {
 	}
 	defer func() { err = c.close(err) }()
 	j.waitFor("")
+	behind := make(chan struct{}, 1)
+	c.running.Go(func() { c.throttle(behind) })
 	for to := (&converted{copier: c}); ; {
 		if err := c.awaitMoment(ctx, 0); err != nil {
 			return err
@@ -74,6 +77,15 @@ func (j *job) fillAndSwitch(ctx context.Context) (err error) {
 			return err
 		}
 		j.waitFor(kverror.AsError(err).Message)
+		// While the copier works off a backlog, an attempt fails whatever the present load is.
+		_, overrun := errors.AsType[overrunError](err)
+		if overrun || (errors.Is(err, errBehind) && j.known().lag() <= toleratedLag) {
+			j.overruns++
+			select {
+			case behind <- struct{}{}:
+			default:
+			}
+		}
 		if failed := j.release(ctx); failed != nil || !sleep(c.ctx, attemptPause) || to.told {
 			return err
 		}
@@ -120,6 +132,9 @@ func (r *Runner) Observe(op *clusterstate.Operation) *adminv1.ObservedOperation 
 		why = errBehind.Error()
 	case why == "" && at.GetHorizon() != 0:
 		why = "the last changes are being copied"
+	}
+	if s.writeRate > 0 {
+		why = fmt.Sprintf("%s; so that the copy catches up, each node writes at most %d keys a second", cmp.Or(why, "records are being copied"), s.writeRate)
 	}
 	if why != "" {
 		out.Moving = []*adminv1.MoveProgress{{Move: &topologyv1.Move{}, WaitsFor: why}}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
@@ -22,8 +21,8 @@ import (
 )
 
 const (
-	// maxHold is after how long a hold is lifted. Requests wait for that, and for the two commands.
-	maxHold = 1600 * time.Millisecond
+	// usualHold is after how long a hold is lifted. Requests wait for that, and for the two commands.
+	usualHold = 1600 * time.Millisecond
 	// maxClosing is how long the logs close sooner without a hold. Writes that take longer than changelog.CutoverLag suffer meanwhile.
 	maxClosing = 10 * time.Second
 	// drainTime is how long a worker has to note the job that it has taken.
@@ -44,34 +43,47 @@ type successor interface {
 // attempt is one attempt of a job to hand its namespace over.
 type attempt struct {
 	*job
-	// epoch is that of the last stage that it has begun. conns are those to the nodes, by their addresses.
+	// epoch is that of the last stage that it has begun.
 	epoch uint64
-	conns map[string]*grpc.ClientConn
+	conns nodeConns
+	// hold is after how long its hold is lifted.
+	hold time.Duration
 }
 
-var errBehind = errors.New("the copy does not keep up with the writes: it completes once there are fewer")
+var errBehind = errors.New("the copy does not keep up with the writes")
+
+// overrunError is the error of a hold whose time was too short for the requests that were running, or for their changes.
+type overrunError struct{ error }
+
+func (e overrunError) Unwrap() error { return e.error }
+
+// overrunsPerDoubling is after how many attempts that were too slow a conversion allows its hold twice the time.
+const overrunsPerDoubling = 3
+
+// holdAfter returns the time of a hold after so many such attempts. A load of long commands never leaves a gap for a short hold. The
+// longest hold lets the longest command end, and the copier apply it.
+func holdAfter(overruns int, maxCommandTime time.Duration) time.Duration {
+	return min(usualHold<<min(overruns/overrunsPerDoubling, 16), usualHold+2*maxCommandTime)
+}
 
 // handOver makes one attempt to switch. After an error, the namespace may still be held: see release.
 func (j *job) handOver(ctx context.Context, to successor) error {
-	a := &attempt{job: j, conns: map[string]*grpc.ClientConn{}}
-	defer func() {
-		for _, conn := range a.conns {
-			conn.Close()
-		}
-	}()
+	a := &attempt{job: j, conns: j.newNodeConns(), hold: holdAfter(j.overruns, j.cfg.State().Topology.Settings.MaxCommandTime)}
+	defer a.conns.close()
 	if err := a.announce(ctx); err != nil {
 		return err
 	}
 	// The first test costs clients nothing. With the last one, the successor has shown that it needs less time than a hold has.
-	for _, test := range []struct {
+	tests := []struct {
 		stage  topology.Cutover
 		age    time.Duration
 		within time.Duration
 	}{
-		{topology.Announced, changelog.ClosedTimestampLag, 3 * time.Second},
-		{topology.Closing, 0, maxClosing},
-		{topology.Closing, 0, maxHold},
-	} {
+		{topology.Announced, changelog.ClosedTimestampLag, max(3*time.Second, a.hold)},
+		{topology.Closing, 0, max(maxClosing, a.hold)},
+		{topology.Closing, 0, a.hold},
+	}
+	for _, test := range tests {
 		now, err := a.enter(ctx, test.stage)
 		if err == nil {
 			err = within(ctx, test.within, errBehind, func(ctx context.Context) error { return to.awaitMoment(ctx, changelog.Before(now, test.age)) })
@@ -87,7 +99,8 @@ func (j *job) handOver(ctx context.Context, to successor) error {
 		sleep(ctx, drainTime)
 	}
 	var final hlc.Timestamp
-	err := within(ctx, maxHold, errBehind, func(ctx context.Context) (err error) {
+	began := time.Now()
+	err := within(ctx, a.hold, errBehind, func(ctx context.Context) (err error) {
 		// A node that is quiet may still run a request of one that is not. So the clocks are read once all are (rule 3).
 		if final, err = a.enter(ctx, topology.Held); err == nil {
 			final, err = a.quiesce(ctx)
@@ -97,7 +110,9 @@ func (j *job) handOver(ctx context.Context, to successor) error {
 		}
 		return err
 	})
-	if err != nil {
+	if err != nil && time.Since(began) >= a.hold {
+		return overrunError{err}
+	} else if err != nil {
 		return err
 	}
 	_, err = j.change(ctx, func(s *clusterstate.State, ns topology.Namespace) (*topologyv1.Command, error) {
@@ -144,7 +159,11 @@ func (a *attempt) announce(ctx context.Context) error {
 	}
 	a.waitFor("the replicas are being compared")
 	node, request := a.cfg.State().Topology.Members()[0], &adminv1.SettleNamespaceRequest{Namespace: a.name, Epoch: a.epoch, ResumeToken: a.settleToken}
-	for conn := a.conns[node.Address]; conn != nil && !a.settled; request.ResumeToken = a.settleToken {
+	conn, err := a.conns.to(node)
+	if err != nil {
+		return err
+	}
+	for ; !a.settled; request.ResumeToken = a.settleToken {
 		short, cancel := context.WithTimeout(ctx, nodeTimeout)
 		began := time.Now()
 		r, err := adminv1.NewRepairServiceClient(conn).SettleNamespace(short, request)
@@ -153,9 +172,6 @@ func (a *attempt) announce(ctx context.Context) error {
 		}
 		a.settleToken, a.settled = r.GetResumeToken(), len(r.GetResumeToken()) == 0
 		sleep(ctx, 3*time.Since(began)) // clients come first
-	}
-	if !a.settled {
-		return errOutdated
 	}
 	return nil
 }
@@ -191,19 +207,16 @@ func (j *job) release(ctx context.Context) error {
 
 // quiesce asks all nodes that may be serving, and returns their latest clock.
 func (a *attempt) quiesce(ctx context.Context) (hlc.Timestamp, error) {
-	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, max(nodeTimeout, a.hold))
 	defer cancel()
 	nodes := a.cfg.Running(a.cfg.State().Topology)
 	clocks, asking := make([]uint64, len(nodes)+1), &errgroup.Group{}
 	for i, n := range nodes {
-		if a.conns[n.Address] == nil {
-			conn, err := a.cfg.Transport.NewConn(n.Address)
-			if err != nil {
-				return 0, err
-			}
-			a.conns[n.Address] = conn
+		conn, err := a.conns.to(n)
+		if err != nil {
+			return 0, err
 		}
-		node := adminv1.NewCopierServiceClient(a.conns[n.Address])
+		node := adminv1.NewCopierServiceClient(conn)
 		asking.Go(func() error {
 			if mutant.On("hold-without-all-nodes") && !a.cfg.Healthy(n.Incarnation) {
 				return nil

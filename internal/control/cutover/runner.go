@@ -76,6 +76,8 @@ type job struct {
 	stop context.CancelFunc
 	// failures counts the copiers that have failed. Each failure brings another node.
 	failures int
+	// overruns counts the attempts of a conversion to switch that have run out of time.
+	overruns int
 	// settled is set once all replicas of a namespace that is not conditional were compared, and settleToken says how far that is.
 	settled     bool
 	settleToken []byte
@@ -97,6 +99,8 @@ type status struct {
 	copierAt, peerAt time.Time
 	// unreachable is why the other cluster has not answered, the last time.
 	unreachable string
+	// writeRate is the governor's limit for each node, or 0.
+	writeRate uint64
 }
 
 func (j *job) note(change func(*status)) {

@@ -7,7 +7,7 @@ import (
 )
 
 // copyRows applies a Copy, also where clients find no room or may not write. It needs no entry in a ledger: the copier repeats its changes
-// in their order, which does no harm.
+// in their order, which does no harm. The Number of the outcome is how many parts the change had.
 func copyRows(c *Change, version record.Version, rows Rows) Outcome {
 	states := make([]*State, len(c.Parts))
 	for i := range c.Parts {
@@ -23,7 +23,7 @@ func copyRows(c *Change, version record.Version, rows Rows) Outcome {
 			s.wrote(before, version.Time)
 		}
 	}
-	return Outcome{Verdict: Applied, Version: version}
+	return Outcome{Verdict: Applied, Version: version, Number: int64(len(c.Parts))}
 }
 
 // copy stores a part of a Copy, and reports whether it has. Unlike a restore, it replaces the same version, whose expiry may have changed.

@@ -27,6 +27,11 @@ const (
 // NeedsValue reports whether Propose needs the payload of what was found.
 func (f Found) NeedsValue(changes []Change) bool {
 	c := &changes[0]
+	if c.Verb == Copy && !f.Record.Locked() {
+		replaces := f.Record.Written().Compare(c.Parts[0].Version) <= 0 && !mutant.On("copy-skips-expiries")
+		writesNothing := f.Decided && len(changes) == 1
+		return !replaces && !writesNothing
+	}
 	if c.When != Always || c.Verb != Put && c.Verb != Delete || f.Forgotten >= c.Since || c.Step != NoStep || f.Record.Locked() || f.NoRoom != 0 {
 		return true
 	}

@@ -74,7 +74,7 @@ func (r *Round) Keep() {
 			c.remove(key) // a large program would evict all else
 		case row.written != nil:
 			c.set(key, row.written)
-		case row.cached:
+		case row.cached, r.LacksValues && rec.Kind != 0:
 		case rec.Kind == 0:
 			c.set(key, nil)
 			c.promise = max(c.promise, row.found.Forgotten)

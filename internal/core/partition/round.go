@@ -46,6 +46,8 @@ type Round struct {
 	Cache *Cache
 	// Commit, unless it is nil, ends the large program that holds the lock.
 	Commit *Commit
+	// LacksValues is set if Stored and Speculate may leave values out, because all changes replace whole rows.
+	LacksValues bool
 
 	ballot  record.Version
 	carried Rows

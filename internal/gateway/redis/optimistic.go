@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -15,11 +17,27 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // triesWithoutHold is how often a transaction runs before it makes other writes wait. Those within a partition never lose a conflict, so a
 // transaction on a busy key would always do so.
 var triesWithoutHold = metamorphic.Limit("redis.triesWithoutHold", 2, 0)
+
+// errReplaced is the error of a transaction whose namespace was converted or swapped while it ran. The keys of its pages go by the old
+// partition rule, under which nobody would find them. So nothing is written, and call.execute plans the program again.
+var errReplaced = kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "another namespace has taken the name a moment ago: nothing was written, try again")
+
+// replacedPause gives this node and the coordinator of the transaction time to apply the same topology.
+const replacedPause = 10 * time.Millisecond
+
+// namespaceID returns the identifier of the connection's namespace, or 0 if this node does not know it.
+func (c *conn) namespaceID() uint32 {
+	if ns := c.cfg.Topology().Namespace(c.namespace); ns != nil {
+		return ns.ID
+	}
+	return 0
+}
 
 // optimistically runs a program as a transaction of the client library. If somebody else was faster, it runs again.
 func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.Result, _ client.Receipt, _ error) {
@@ -35,6 +53,7 @@ func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.R
 		}
 		defer leave()
 	}
+	namespaceID := c.namespaceID()
 	last := &optimisticRows{}
 	tries, age, release := 0, hlc.Timestamp(0), func() {}
 	defer func() { release() }()
@@ -52,8 +71,15 @@ func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.R
 		if r, err = c.executeHere(c.ctx, p, rows); rows.readBytes > 0 { // the pages may be later than their owners
 			err = cmp.Or(tx.Validate(ctx), err)
 		}
+		if c.namespaceID() != namespaceID { // the program may have gone by the rule of either
+			return errReplaced
+		}
 		return err
-	}, c.ns(), client.Raw())
+	}, c.ns(), client.Raw(), client.PinWithinNode(namespaceID))
+	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == kverror.ReasonNamespaceChanged && !e.Is(client.ErrOutcomeUnknown) {
+		time.Sleep(replacedPause)
+		err = errReplaced
+	}
 	if errors.Is(err, client.ErrConflict) || tries > 1 && errors.Is(err, client.ErrTimeout) && !errors.Is(err, client.ErrOutcomeUnknown) {
 		err = errAlwaysAhead
 	}

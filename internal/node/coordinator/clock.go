@@ -77,6 +77,25 @@ func (c *Coordinator) newVersion(r *run, startBy time.Time) (record.Version, err
 	return v, err
 }
 
+// toWall converts a time to start by for another node, to milliseconds of the wall clock. Here and in fromWall, a pause between the readings
+// of the two clocks makes the limit earlier.
+func (c *Coordinator) toWall(startBy time.Time) int64 {
+	if startBy.IsZero() {
+		return 0
+	}
+	wall := c.cfg.Clock.Wall()
+	return wall + time.Until(startBy).Milliseconds()
+}
+
+// fromWall is the inverse of toWall.
+func (c *Coordinator) fromWall(startByMillis int64) time.Time {
+	if startByMillis == 0 {
+		return time.Time{}
+	}
+	now := time.Now()
+	return now.Add(time.Duration(startByMillis-c.cfg.Clock.Wall()) * time.Millisecond)
+}
+
 // tooLate refuses a write whose client may have sent it to another node by now.
 func tooLate(startBy time.Time) error {
 	late := time.Since(startBy)

@@ -67,6 +67,8 @@ type Config struct {
 	Window  *fairshare.Window
 	Usage   *usage.Ledger
 	SlowLog *slowlog.Log
+	// Observer may be nil.
+	Observer Observer
 	// Size returns that of a namespace with a size limit, in the whole cluster. Only such namespaces need it.
 	Size func(namespace uint32) uint64
 	// Pool runs the requests that have to wait. May be nil.
@@ -119,7 +121,7 @@ type Coordinator struct {
 	hot, hotPartitions hotKeys
 	vnodeLoads         vnodeLoads
 	traces             traces
-	// limited counts the requests in awaitLimits.
+	// limited counts the requests in awaitLimits and awaitThrottle.
 	limited atomic.Int64
 	// large lets one large program run at a time. Namespaces take turns.
 	large   *fairqueue.Queue[uint32]

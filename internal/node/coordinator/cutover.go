@@ -2,26 +2,21 @@ package coordinator
 
 import (
 	"cmp"
-	"context"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
-	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
-	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
-	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
-// This file has what conversions and standbys need of a coordinator: it holds requests, and writes for a copier. The numbers of rules are
-// those of internal/control/cutover/DESIGN.md.
+// This file holds requests for the switch of a conversion or a standby. The numbers of rules are those of internal/control/cutover/DESIGN.md.
 
 // gate counts the requests that are served, by the name of their namespace.
 type gate struct {
@@ -43,9 +38,10 @@ const maxHeld = maxRequests
 
 // passGate returns the namespace of a name once that is not held (rule 1), or nil if the node knows none. The request then counts as
 // served until leaveGate is called, also after an error.
-func (a *admission) passGate(name string) (*topology.Namespace, error) {
+func (a *admission) passGate(name string, startBy time.Time) (*topology.Namespace, error) {
 	r, c := a.run, a.run.c
 	t, ns, _ := c.namespace(name) // the request finds out why there is none
+	a.awaitThrottle(ns, startBy)
 	for {
 		if a.served = &c.gate.unknown; ns != nil {
 			a.served = c.gate.counterOf(ns.Name)
@@ -68,6 +64,23 @@ func (a *admission) passGate(name string) (*topology.Namespace, error) {
 			return nil, err
 		}
 	}
+}
+
+// awaitThrottle delays a client's write while the copier of its namespace catches up (rule 19). The write does not count as served yet, or a
+// hold would have to wait for it.
+func (a *admission) awaitThrottle(ns *topology.Namespace, startBy time.Time) {
+	if a.op != opPut || a.keys == 0 || ns == nil || !ns.Feed.On() {
+		return
+	}
+	r, c := a.run, a.run.c
+	throttle := &c.cfg.Usage.Of(ns.ID).Throttle
+	if !throttle.IsSet() {
+		return
+	}
+	wait := throttle.Delay(fairshare.Cost(a.keys, a.bytes), time.Until(a.patience(startBy)))
+	c.limited.Add(1)
+	defer c.limited.Add(-1)
+	r.spend(slowlog.Cutover, func() { r.sleep(wait) })
 }
 
 func (a *admission) leaveGate() {
@@ -129,93 +142,9 @@ func (c *Coordinator) Quiet(name string) bool {
 // errConverted ends a plain write that has found its namespace conditional. It then begins again as a conditional one.
 var errConverted = error(kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the namespace has become conditional"))
 
-// errOtherTerm is the error of a copier that has been replaced.
-var errOtherTerm = kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "another copier has been named, or the namespace takes no more copies")
-
-// errFilledByJoins is the error of a read that would need a round (rule 16).
-var errFilledByJoins = kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady,
-	"the namespace is being filled to replace another one, and its replicas differ on this key: read that one, or see kvctl operation ls")
-
-// CopiedRecord is a record as another namespace has it. Its expiry is by the clocks of clients.
-type CopiedRecord struct {
-	Key []byte
-	record.Record
-}
-
-// Copy stores records with their versions, unless the namespace has later ones, or another term by now (rule 8). Each key may occur once.
-// Those of a partition take effect together. fresh says that no client has read the namespace yet. Rows are then stored without rounds,
-// and may lose against older versions that rounds have written. A target that is filled by joins never has rounds (rule 16).
-func (c *Coordinator) Copy(ctx context.Context, namespace uint32, term uint64, records []CopiedRecord, fresh bool) error {
-	r, latest := c.ownGoroutine(ctx), hlc.Timestamp(0)
-	for i := range records {
-		latest = max(latest, records[i].Version.Latest())
-	}
-	if err := cmp.Or(c.cfg.Refuse(), c.cfg.Clock.CheckAhead(latest)); err != nil {
-		return err
-	}
-	if err := advanceClock(r, latest); err != nil {
-		return err
-	}
-	return retryOnStaleEpoch(r, func() error {
-		t := c.cfg.Fence.Topology()
-		ns := t.NamespaceByID(namespace)
-		switch {
-		case !takesCopies(ns, term):
-			return errOtherTerm
-		case ns.Conditional && !(fresh && ns.HasHeads()) && !t.FilledByJoins(ns):
-			return c.copyInRounds(r, ns, records)
-		}
-		entries := map[uint32][]*replicav1.Entry{}
-		for _, rec := range records {
-			if rec.ExpiresAt = c.cfg.Clock.FromClients(rec.ExpiresAt); ns.Conditional {
-				rec.Ledger = &record.Ledger{Written: record.Version{Time: rec.Version.Time, Incarnation: rec.Version.Incarnation}} // see restored
-				if ns.HasHeads() || mutant.On("join-skips-expiries") {
-					rec.Version = rec.Ledger.Written
-				}
-			}
-			v := t.VnodeOf(ns, rec.Key)
-			entries[v] = append(entries[v], &replicav1.Entry{Key: rec.Key, Record: record.Encode(rec.Record)})
-		}
-		_, err := c.storeAsRepairs(ctx, writeJob{topology: t, namespace: ns, goals: copyGoals(ns)}, entries)
-		return err
-	})
-}
-
-// copyGoals has records stored on a majority, and where every default read finds them.
-func copyGoals(ns *topology.Namespace) quorum.Goals {
-	goals := ns.Writes(quorum.Majority)
-	goals[0].Need = max(goals[0].Need, ns.N-ns.Need(ns.R)+1)
-	return goals
-}
-
-func takesCopies(ns *topology.Namespace, term uint64) bool {
-	return ns != nil && (ns.CopierTerm == term || mutant.On("copier-without-term"))
-}
-
-// copyInRounds has this node run the rounds. A change that was passed to another one could be applied there after later ones.
-func (c *Coordinator) copyInRounds(r *run, ns *topology.Namespace, records []CopiedRecord) error {
-	var registers [][]byte
-	changes := map[string]*keyChange{}
-	for _, rec := range records {
-		register := ns.RegisterOf(rec.Key)
-		change := changes[string(register)]
-		if change == nil {
-			// A scan that continues from the predecessor flushes no heads.
-			change = &keyChange{named: true, term: ns.CopierTerm, flush: ns.HasHeads(), Change: caspaxos.Change{Verb: caspaxos.Copy}}
-			changes[string(register)], registers = change, append(registers, register)
-		}
-		part := caspaxos.Change{Key: rec.Key, Verb: caspaxos.Delete, Version: record.Version{Time: rec.Version.Time, Incarnation: rec.Version.Incarnation}}
-		if rec.Kind == record.Value {
-			part.Verb, part.Value, part.ExpiresAt = caspaxos.Put, rec.Payload, c.cfg.Clock.FromClients(rec.ExpiresAt)
-		}
-		change.Parts, change.Version.Time = append(change.Parts, part), max(change.Version.Time, part.Version.Time)
-	}
-	for _, v := range c.changeAll(r, ns, registers, func(i int) *keyChange { return changes[string(registers[i])] }) {
-		if v.Err == nil && v.Verdict != caspaxos.Applied {
-			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "a round has not taken the copied records: verdict %d", v.Verdict)
-		} else if v.Err != nil {
-			return v.Err
-		}
-	}
-	return nil
+// Observer learns of the requests that a conversion could make fail. Its methods do not block.
+type Observer interface {
+	ObserveReverseScan(namespace string, start, end []byte)
+	// ObserveQuorum is called for quorums that name a place.
+	ObserveQuorum(namespace string, q quorum.Spec)
 }

@@ -1,14 +1,18 @@
 package coordinator_test
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -81,5 +85,68 @@ func TestNoRoundRunsAmongJoins(t *testing.T) {
 		if got := n.own("k"); got.Written() != written.Version || got.ExpiresAt != shortened.ExpiresAt {
 			t.Errorf("the copy has version %v and expiry %d, want %v and %d", got.Written(), got.ExpiresAt, written.Version, shortened.ExpiresAt)
 		}
+	})
+}
+
+// A few bytes of a step can delete any amount of values. The node that copies must not fetch those, and no round may replace all of them.
+func TestACopyReadsNoValues(t *testing.T) {
+	for name, rule := range map[string]string{"keys by themselves": "key", "one partition": "none"} {
+		t.Run(name, func(t *testing.T) {
+			settings := func(s *topology.NamespaceSettings) { s.Conditional, s.Partition, s.N = ptr(true), ptr(rule), ptr(3) }
+			run(t, 4, settings, func(t *testing.T, c *cluster) {
+				const values, valueBytes = 60, 1 << 20
+				c.place(1, 2, 3)
+				c.publish()
+				n, large := c.nodes[3], rowAt(ago(time.Minute), strings.Repeat("v", valueBytes))
+				var records []coordinator.CopiedRecord
+				for i := range values {
+					key := fmt.Sprint("k", i)
+					for _, replica := range c.nodes[:3] {
+						replica.plant(key, large)
+					}
+					age := time.Second
+					if i == 7 { // the namespace has a later record of this key
+						age = time.Hour
+					}
+					records = append(records, coordinator.CopiedRecord{Key: []byte(key), Record: record.Record{Version: rowAt(ago(age), "").Version, Kind: record.Tombstone}})
+				}
+				if err := n.coord.Copy(t.Context(), c.state.Topology.Namespace("default").ID, 0, records, false); err != nil {
+					t.Fatal(err)
+				}
+				if received := n.receivedBytes.Load(); received > valueBytes/2 {
+					t.Errorf("to delete %d values, the node has received %d bytes", values, received)
+				}
+				if rounds := c.metric(3, "kvasir_conditional_rounds"); rounds < 4 {
+					t.Errorf("%g rounds have replaced %d MiB", rounds, values)
+				}
+				for i := range values {
+					got, err := n.get(fmt.Sprint("k", i), nil)
+					if err != nil || got.GetFound() != (i == 7) || (i == 7 && len(got.GetValue()) != valueBytes) {
+						t.Errorf("key %d: found %t, with %d bytes: %v", i, got.GetFound(), len(got.GetValue()), err)
+					}
+				}
+			})
+		})
+	}
+}
+
+// A round of the write fails after one replica may have accepted it. The client then writes through another node.
+func TestALateWriteGetsNoFurtherRound(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		n, ended := c.nodes[0], make(chan error)
+		n.mustPut("k", "first", "all")
+		n.mustPut("k", "second", "all") // the next round needs no prepare
+		c.ways[[2]uint64{1, 2}], c.ways[[2]uint64{1, 3}] = hanging, hanging
+		c.ways[[2]uint64{2, 1}] = down
+		go func() {
+			limits := coordinator.Limits{StartBy: time.Now().Add(500 * time.Millisecond)}
+			_, err := wait(t.Context(), limits, &kvv1.PutRequest{Key: []byte("k"), Value: []byte("late")}, n.coord.Coordinator.Put)
+			ended <- err
+		}()
+		time.Sleep(time.Second)
+		c.nodes[1].mustPut("k", "next", "")
+		c.set(open, 1, 2, 3)
+		wantError(t, <-ended, codes.Unavailable, kverror.ReasonOutcomeUnknown)
+		c.nodes[2].wantValue("k", "next")
 	})
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
@@ -71,9 +72,13 @@ func (c *Coordinator) namespaceRetry(r *run, name string) (*topology.Topology, *
 	return c.namespace(name)
 }
 
-// conditionalNamespace is namespaceRetry for requests that only conditional namespaces support.
-func (c *Coordinator) conditionalNamespace(r *run, name string) (*topology.Topology, *topology.Namespace, error) {
+// conditionalNamespace is namespaceRetry for requests that only conditional namespaces support. Unless pinned is 0, the namespace must
+// have that identifier.
+func (c *Coordinator) conditionalNamespace(r *run, name string, pinned uint32) (*topology.Topology, *topology.Namespace, error) {
 	t, ns, err := c.namespaceRetry(r, name)
+	if err == nil && pinned != 0 && pinned != ns.ID && !mutant.On("transaction-outlives-its-rule") {
+		err = errReplaced
+	}
 	if err == nil && !ns.Conditional {
 		err = kverror.AsError(t.ErrNotConditional(ns.Name))
 	}

@@ -74,6 +74,9 @@ func (h *partitionRegister) newRound(o *paxosRound) registerRound {
 		keys = nil
 	}
 	rows := &roundRows{declared: partition.KeysQuery(maxRoundReadBytes/2, firstKeys(keys)...)}
+	if o.copies() {
+		rows.declared.KeysOnly, rows.declared.LimitBytes = true, copyPageBytes
+	}
 	o.prepare.rows = rows.declared.Proto()
 	return partitionRound{o, h, rows}
 }
@@ -158,6 +161,9 @@ func (o partitionRound) propose() (err error) {
 	if rows.first, err = rows.firstPage(rows.declared, o.found); err != nil {
 		return err
 	}
+	if o.copies() {
+		o.cutCopies()
+	}
 	if len(rows.declared.Keys) > maxBatched || h.locked {
 		o.moveToPool()
 	}
@@ -183,7 +189,7 @@ func (o partitionRound) propose() (err error) {
 		rows.round = &partition.Round{
 			Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, FlushesAlong: along, LeftOut: leftOut, Rewrite: h.rewrite,
 			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Headers: rows.headers,
-			Check: o.checkExpiry, Index: &h.index, Cache: &o.known.rows, Commit: h.commit,
+			Check: o.checkExpiry, Index: &h.index, Cache: &o.known.rows, Commit: h.commit, LacksValues: rows.declared.KeysOnly,
 		}
 		if proposal, err = rows.round.Propose(o.versions, o.asked); err == errStaleRows {
 			o.c.rounds.refusals.WithLabelValues("stale_rows").Inc()

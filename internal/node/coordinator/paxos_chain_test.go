@@ -246,7 +246,7 @@ func TestAFullPartitionEndsTheChain(t *testing.T) {
 	})
 }
 
-// metric returns the sum of a counter of a node.
+// metric returns the sum of a counter or histogram of a node.
 func (c *cluster) metric(node int, name string) (sum float64) {
 	families, err := c.nodes[node].metrics.Gather()
 	if err != nil {
@@ -255,7 +255,7 @@ func (c *cluster) metric(node int, name string) (sum float64) {
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			if f.GetName() == name {
-				sum += m.GetCounter().GetValue()
+				sum += m.GetCounter().GetValue() + m.GetHistogram().GetSampleSum()
 			}
 		}
 	}

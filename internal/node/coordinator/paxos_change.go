@@ -30,7 +30,7 @@ type keyChange struct {
 	namespace string
 	// named is set if the client has given the request an identifier. Otherwise no other node can have seen it.
 	named bool
-	// startBy is as in Limits.
+	// startBy is as in Limits, and zero if the client has named the change: a late attempt then gets the answer of the first one.
 	startBy, deadline time.Time
 	quorum            quorum.Spec
 	trace             *trace
@@ -58,12 +58,22 @@ func (c *keyChange) obsolete(now time.Time) bool {
 	return now.After(c.deadline) || c.withdrawn != nil && c.withdrawn.Load()
 }
 
-// mustStartBy returns startBy if that applies, and else zero.
-func (c *keyChange) mustStartBy() time.Time {
-	if c.named {
-		return time.Time{}
+// limit sets when the time of a client's change is over.
+func (c *keyChange) limit(deadline, startBy time.Time) {
+	c.deadline = deadline
+	if !c.named {
+		c.startBy = startBy
 	}
-	return c.startBy
+}
+
+// isLate reports whether a change gets no further round, because its client may have written the key through another node by now. That
+// also holds after a round that has failed: a new ballot would put the change after those writes.
+func (c *keyChange) isLate() bool {
+	return tooLate(c.startBy) != nil && !(c.Sent && mutant.On("late-write-gets-another-round"))
+}
+
+func (c *keyChange) sharesRoundWith(other *keyChange) bool {
+	return c.quorum == other.quorum && (c.Verb == caspaxos.Copy) == (other.Verb == caspaxos.Copy)
 }
 
 func (c *keyChange) settles() bool { return c.Verb == caspaxos.Settle && c.Step == caspaxos.NoStep }
@@ -141,7 +151,7 @@ func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attem
 	k := &keyChange{Change: c.changeOf(of, t, ns)}
 	k.ID = rand.Uint64()
 	var err error
-	if k.quorum, err = quorumOf("write_quorum", of.quorum, ns); err != nil {
+	if k.quorum, err = c.quorumOf("write_quorum", of.quorum, ns); err != nil {
 		return nil, err
 	}
 	if err := k.setCondition(when); err != nil {

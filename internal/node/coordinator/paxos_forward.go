@@ -25,8 +25,8 @@ import (
 
 // forward passes a change to another node if that is the better proposer, and reports whether it has. It does not block.
 func (c *Coordinator) forward(ns *topology.Namespace, register []byte, change *keyChange) bool {
-	// Only this node can trace a change, or keep one from starting late that has no identifier.
-	if !ns.Partition.IsHead(register) && change.program == nil && ns.ProposerRegion == "" || change.trace != nil || !change.named && !change.startBy.IsZero() {
+	hasProposer := ns.Partition.IsHead(register) || change.program != nil || ns.ProposerRegion != ""
+	if !hasProposer || change.trace != nil { // only this node can trace a change
 		return false
 	}
 	if c.Proposes(ns, register) || change.Verb == caspaxos.Copy {
@@ -36,7 +36,7 @@ func (c *Coordinator) forward(ns *topology.Namespace, register []byte, change *k
 		r.deadline = change.deadline
 		for failed := []uint64(nil); ; {
 			node := c.proposerOf(ns, register, failed)
-			if node == c.cfg.Self || change.obsolete(time.Now()) {
+			if node == c.cfg.Self || change.obsolete(time.Now()) || change.isLate() {
 				c.enqueue(ns, register, change)
 				return
 			}
@@ -96,7 +96,7 @@ func (c *Coordinator) proposeAt(r *run, node uint64, ns *topology.Namespace, reg
 	call := &replicav1.Call{Epoch: c.cfg.Fence.Topology().Epoch, Operation: &replicav1.Call_Propose{Propose: &replicav1.Propose{
 		Namespace: ns.ID, Register: register, Change: changeProto(change.Change), WriteQuorum: change.quorum.String(), Now: uint64(now),
 		TimeoutMs: uint32((left - min(left/10, answerTime)).Milliseconds()), Program: change.program, Keys: change.keys, Query: change.query.Proto(), Flush: change.flush,
-		NamespaceName: ns.Name, Resolved: topology.Convert(change.resolved, transactionProto),
+		NamespaceName: ns.Name, Resolved: topology.Convert(change.resolved, transactionProto), StartByMs: c.toWall(change.startBy),
 	}}}
 	results := make(chan *replicav1.ProposeResult, 1)
 	done := func(reply *replicav1.Reply, err error) {
@@ -147,7 +147,7 @@ func (c *Coordinator) Propose(epoch uint64, op *replicav1.Propose, done func(*re
 	change := &keyChange{
 		Change: changeFromProto(op.GetChange()), named: true, deadline: time.Now().Add(time.Duration(op.GetTimeoutMs()) * time.Millisecond),
 		namespace: op.GetNamespaceName(), program: op.GetProgram(), keys: op.GetKeys(), query: partition.QueryFromProto(op.GetQuery()), flush: op.GetFlush(),
-		submittedAt: time.Now(),
+		submittedAt: time.Now(), startBy: c.fromWall(op.GetStartByMs()),
 	}
 	change.answer = func(d decision, err error) {
 		res := &replicav1.ProposeResult{Failure: kverror.AsError(err).Proto()}
@@ -163,7 +163,7 @@ func (c *Coordinator) Propose(epoch uint64, op *replicav1.Propose, done func(*re
 	c.detach(func(r *run) {
 		ns, err := c.catchUpWithSender(r, epoch, op)
 		if err == nil {
-			change.quorum, err = quorumOf("write_quorum", op.GetWriteQuorum(), ns)
+			change.quorum, err = c.quorumOf("write_quorum", op.GetWriteQuorum(), ns)
 		}
 		if err != nil {
 			change.answer(decision{}, unavailable(err))

@@ -134,7 +134,7 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	return d.Reply, d.receipt, nil
 }
 
-// errReplaced is the error of a program that has not run, because another namespace has taken the name. Its caller can run it there.
+// errReplaced is the error of a program or transaction that has not run, because another namespace has taken the name. Its caller can run it there.
 var errReplaced = kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "another namespace has taken the name a moment ago: nothing was done, try again")
 
 // errAborted is how the metrics count a program that was ended without an effect. Its client learns why from the reply.
@@ -143,7 +143,7 @@ var errAborted = kverror.Errorf(codes.Aborted, "ABORTED", "the program was abort
 // beginPatiently is begin for a program.
 func (a *admission) beginPatiently(ns *topology.Namespace) error {
 	r, c := a.run, a.run.c
-	now, err := a.passGate(ns.Name)
+	now, err := a.passGate(ns.Name, time.Time{})
 	if err == nil && now != nil && now.ID != ns.ID {
 		err = errReplaced
 	}

@@ -145,7 +145,7 @@ func (r *proposer) expire(ns *topology.Namespace) {
 			c.fail(errOtherTerm)
 		case r.c.cfg.Fence.Topology().FilledByJoins(ns) && !mutant.On("round-among-joins"):
 			c.fail(errFilledByJoins)
-		case !c.Sent && !c.named && tooLate(c.startBy) != nil:
+		case c.isLate():
 			c.fail(tooLate(c.startBy))
 		default:
 			return false
@@ -166,7 +166,7 @@ func (r *proposer) handleFailure(err error) {
 	c := r.c
 	e := kverror.AsError(err)
 	switch {
-	case err == errProposalTooLarge, err == errChainBroken:
+	case err == errProposalTooLarge, err == errChainBroken, err == errLateBallot:
 		return
 	case kverror.NewerEpoch(err) > 0:
 		err = kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node cannot fetch epoch %s: %s", topology.EpochString(kverror.NewerEpoch(err)), err)

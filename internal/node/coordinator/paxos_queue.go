@@ -71,7 +71,8 @@ func (l *keyQueues) anyWrites(k namespacedKey) bool {
 
 // take returns changes that wait for a key, to add to those that the caller has, at most maxBatched with these. If none waits
 // and the caller has none, it no longer serves the key. All changes of a round ask for the same quorum: a round succeeds or
-// fails as a whole, and a put to all replicas must not make others fail while one is down.
+// fails as a whole, and a put to all replicas must not make others fail while one is down. The changes of a copier get rounds of their
+// own, which read no values.
 func (l *keyQueues) take(k namespacedKey, has []*keyChange) []*keyChange {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,12 +84,12 @@ func (l *keyQueues) take(k namespacedKey, has []*keyChange) []*keyChange {
 		}
 		return nil
 	}
-	quorum := queue[0].quorum
+	first := queue[0]
 	if len(has) > 0 {
-		quorum = has[0].quorum
+		first = has[0]
 	}
 	n := 0
-	for n < len(queue) && len(has)+n < maxBatched && queue[n].quorum == quorum {
+	for n < len(queue) && len(has)+n < maxBatched && queue[n].sharesRoundWith(first) {
 		n++
 	}
 	if l.waiting[k] = queue[n:]; n == len(queue) {

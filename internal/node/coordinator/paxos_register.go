@@ -45,12 +45,16 @@ type registerRound interface {
 // keyRegister is a key by itself. It has nothing to do between rounds.
 type keyRegister struct{}
 
-func (keyRegister) whileIdle() *keyChange                { return nil }
-func (keyRegister) awaitRoom() error                     { return nil }
-func (keyRegister) newRound(o *paxosRound) registerRound { return keyRound{o} }
-func (keyRegister) recovers(error) bool                  { return false }
-func (keyRegister) afterRound()                          {}
-func (keyRegister) isLocked() bool                       { return false }
+func (keyRegister) whileIdle() *keyChange { return nil }
+func (keyRegister) awaitRoom() error      { return nil }
+func (keyRegister) recovers(error) bool   { return false }
+func (keyRegister) afterRound()           {}
+func (keyRegister) isLocked() bool        { return false }
+
+func (keyRegister) newRound(o *paxosRound) registerRound {
+	o.prepare.wantsValue = !o.copies()
+	return keyRound{o}
+}
 
 // keyRound is the round of a key by itself.
 type keyRound struct{ *paxosRound }

@@ -42,6 +42,9 @@ type paxosRound struct {
 	stands bool
 }
 
+// errLateBallot ends a round whose node has paused before it chose the ballot. The next round begins without the changes that are late.
+var errLateBallot = errors.New("the ballot is later than a change allows")
+
 // newRound gives the changes versions, and sets up the prepare phase by the present topology.
 func (r *proposer) newRound(t *topology.Topology, ns *topology.Namespace) (_ *paxosRound, err error) {
 	c := r.c
@@ -64,6 +67,9 @@ func (r *proposer) newRound(t *topology.Topology, ns *topology.Namespace) (_ *pa
 		if tr == nil {
 			tr = change.trace
 		}
+	}
+	if slices.ContainsFunc(r.changes, (*keyChange).isLate) {
+		return nil, errLateBallot
 	}
 	if ballot := o.ballot().Time; ns.Feed.On() && o.versions[0].Time <= changelog.Before(ballot, changelog.MaxRound) {
 		return nil, tooLow(ballot) // this node has paused, or its clock has jumped

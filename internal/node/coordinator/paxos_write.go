@@ -111,8 +111,9 @@ func (q *conditionalRequest) prepare(r *run) error {
 	if q.trace = r.c.traces.begin(r.ctx, q.GetTrace()); q.trace != nil {
 		q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "%s of a key in vnode %d of the conditional namespace %s: a majority of N=%d", q.of.name, t.VnodeOf(ns, q.GetKey()), ns.Name, ns.N)
 	}
-	q.change.deadline, q.change.startBy, q.change.trace, q.change.answer = q.limits.Deadline, q.limits.StartBy, q.trace, q.answer
-	q.admission.awaitShare(q.change.mustStartBy())
+	q.change.trace, q.change.answer = q.trace, q.answer
+	q.change.limit(q.limits.Deadline, q.limits.StartBy)
+	q.admission.awaitShare(q.change.startBy)
 	return nil
 }
 
@@ -256,11 +257,11 @@ func (c *Coordinator) conditionalBatch(a *admission, startBy time.Time, r *kvv1.
 		if changes[i], err = c.newChange(run, of.withExpiry(), op.GetCondition(), op.GetAttempt(), t, ns); err != nil {
 			return nil, kverror.AsError(err).With("operation", i)
 		}
-		changes[i].deadline, changes[i].startBy = run.deadline, startBy
+		changes[i].limit(run.deadline, startBy)
 	}
 	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(changes)), Epoch: t.Epoch}
 	var refusalBytes atomic.Int64
-	a.awaitShare(changes[0].mustStartBy())
+	a.awaitShare(changes[0].startBy)
 	atOnce := batchRounds
 	if changes[0].named { // the others have to start in time
 		atOnce = int(min(batchRounds, c.cfg.Window.Slice()))

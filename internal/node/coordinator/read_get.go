@@ -54,7 +54,7 @@ func (g *getRequest) read(r *run) error {
 	if err := g.c.cfg.Clock.CheckOffset(); err != nil {
 		return err
 	}
-	spec, err := quorumOf("read_quorum", g.GetReadQuorum(), ns)
+	spec, err := g.c.quorumOf("read_quorum", g.GetReadQuorum(), ns)
 	if err != nil {
 		return err
 	}

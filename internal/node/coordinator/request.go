@@ -110,7 +110,7 @@ type admission struct {
 func (a *admission) begin(r *run, m message, limits Limits) error {
 	c := r.c
 	a.run, a.ctx, a.began, r.spent.Of[slowlog.Processor] = r, r.ctx, limits.Arrived, limits.Waited
-	ns, err := a.passGate(m.GetNamespace())
+	ns, err := a.passGate(m.GetNamespace(), limits.StartBy)
 	if err = cmp.Or(err, c.cfg.Refuse()); err == nil {
 		err = a.awaitLimits(ns, limits.StartBy)
 	}
@@ -171,7 +171,7 @@ func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
 }
 
 // quorumOf returns the quorum that a request asks for, unset for the namespace's.
-func quorumOf(field, q string, ns *topology.Namespace) (quorum.Spec, error) {
+func (c *Coordinator) quorumOf(field, q string, ns *topology.Namespace) (quorum.Spec, error) {
 	spec, err := quorum.Parse(q)
 	switch {
 	case err != nil:
@@ -183,6 +183,9 @@ func quorumOf(field, q string, ns *topology.Namespace) (quorum.Spec, error) {
 	if err != nil {
 		return quorum.Spec{}, kverror.Errorf(codes.InvalidArgument, "BAD_QUORUM", "%s", err).
 			With("field", field).With("value", q).With("n", ns.N).With("namespace", ns.Name)
+	}
+	if spec.Place() != "" && c.cfg.Observer != nil {
+		c.cfg.Observer.ObserveQuorum(ns.Name, spec)
 	}
 	return spec, nil
 }

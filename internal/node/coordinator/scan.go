@@ -61,7 +61,7 @@ func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, unmeter
 	if err != nil {
 		return nil, err
 	}
-	spec, err := quorumOf("read_quorum", r.GetReadQuorum(), ns)
+	spec, err := c.quorumOf("read_quorum", r.GetReadQuorum(), ns)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -25,6 +26,9 @@ func (s *scan) selectRange() error {
 	p, within := rule.OfRange(s.start, s.end)
 	switch {
 	case within:
+		if s.req.GetReverse() && s.c.cfg.Observer != nil {
+			s.c.cfg.Observer.ObserveReverseScan(s.ns.Name, s.start, s.end)
+		}
 		s.head, s.digests = partition.HeadKey(p), true
 		s.vnodes = []uint32{t.VnodeOf(s.ns, s.head)}
 		if sampled() {
@@ -113,13 +117,18 @@ func groupOf(token []byte) (_ vnodeGroup, within []byte) {
 	return vnodeGroup{int(binary.BigEndian.Uint16(token)), max(int(token[2]), 1)}, token[3:]
 }
 
-// FirstUnscanned returns the vnode from which on a scan of a whole namespace by vnodes has read nothing, if it continues with a token.
-func FirstUnscanned(token []byte) uint32 {
+// IsUnscanned reports whether a scan of a whole namespace by vnodes has read nothing of a key's vnode, if the scan continues with a token.
+func IsUnscanned(t *topology.Topology, ns *topology.Namespace, key, token []byte) bool {
+	// A token counts places in scan.vnodes. The scan of a namespace with one partition has only that partition's vnode there.
+	place := int(t.VnodeOf(ns, key))
+	if _, onePartition := ns.Partition.OfRange(nil, nil); onePartition && !mutant.On("one-partition-left-to-scan") {
+		place = 0
+	}
 	g, within := groupOf(token)
 	if len(within) > 0 {
-		return uint32(g.first + g.width)
+		return place >= g.first+g.width
 	}
-	return uint32(g.first)
+	return place >= g.first
 }
 
 // splitGroup returns the group of a scan by vnodes, and the request within that.

@@ -118,10 +118,14 @@ func TestAScanByVnodesSaysWhatItHasNotRead(t *testing.T) {
 		for i := range 200 {
 			c.nodes[0].mustPut(fmt.Sprint(i), strings.Repeat("v", 20_000), "all")
 		}
-		top, read, unscanned := c.state.Topology, uint32(0), uint32(0)
+		top, read := c.state.Topology, uint32(0)
 		for r := (&kvv1.ScanRequest{ByVnodes: true, ResumeToken: []byte{0, 0, 2}}); len(r.ResumeToken) > 0; {
-			if unscanned = coordinator.FirstUnscanned(r.ResumeToken); unscanned < read || unscanned > read+4 {
-				t.Fatalf("the scan has read %d vnodes, and says that it has not begun vnode %d", read, unscanned)
+			for i := range 200 {
+				key := fmt.Append(nil, i)
+				vnode, unscanned := top.VnodeOf(nil, key), coordinator.IsUnscanned(top, top.Namespace("default"), key, r.ResumeToken)
+				if (unscanned && vnode < read) || (!unscanned && vnode >= read+4) {
+					t.Fatalf("the scan has read %d vnodes, and says that vnode %d is unscanned: %t", read, vnode, unscanned)
+				}
 			}
 			page, err := c.nodes[1].coord.Scan(t.Context(), r)
 			if err != nil {

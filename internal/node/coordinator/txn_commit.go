@@ -158,7 +158,7 @@ const staleSince = caspaxos.KeepRequests / 2
 // check validates the request, and returns an attempt with one change for each key.
 func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	c := r.c
-	t, ns, err := c.conditionalNamespace(r, q.GetNamespace())
+	t, ns, err := c.conditionalNamespace(r, q.GetNamespace(), q.GetNamespaceId())
 	if err != nil {
 		return nil, err
 	}

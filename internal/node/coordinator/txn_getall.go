@@ -63,7 +63,7 @@ func (g *getAllRequest) execute(a *admission) error {
 }
 
 func (g *getAllRequest) readAll(r *run) (err error) {
-	if _, g.ns, err = g.c.conditionalNamespace(r, g.GetNamespace()); err != nil {
+	if _, g.ns, err = g.c.conditionalNamespace(r, g.GetNamespace(), g.GetNamespaceId()); err != nil {
 		return err
 	}
 	if err := cmp.Or(checkKeys("keys", g.GetKeys()), g.c.cfg.Clock.CheckOffset()); err != nil {

@@ -58,7 +58,7 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 	if err := checkBatch(r, t, ns); err != nil {
 		return nil, err
 	}
-	spec, err := quorumOf("write_quorum", r.GetWriteQuorum(), ns)
+	spec, err := c.quorumOf("write_quorum", r.GetWriteQuorum(), ns)
 	if err != nil {
 		return nil, err
 	}

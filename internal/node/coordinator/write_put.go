@@ -108,7 +108,7 @@ func (w *writeRequest) execute(a *admission) error {
 		return errNamespaceFull(ns.Name)
 	}
 	w.c.noteKey(ns, w.GetKey(), true)
-	spec, err := quorumOf("write_quorum", w.GetWriteQuorum(), ns)
+	spec, err := w.c.quorumOf("write_quorum", w.GetWriteQuorum(), ns)
 	if err != nil {
 		return err
 	}

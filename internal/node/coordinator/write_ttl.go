@@ -70,7 +70,7 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 	if err := c.refuseForOlderNodes(); err != nil {
 		return none, err
 	}
-	spec, err := quorumOf("read_quorum", change.GetReadQuorum(), w.ns)
+	spec, err := w.c.quorumOf("read_quorum", change.GetReadQuorum(), w.ns)
 	if err != nil {
 		return none, err
 	}

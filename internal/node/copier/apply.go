@@ -69,12 +69,5 @@ func (c *copier) store(ctx context.Context, records []*copied, fresh bool) error
 		}
 		return coordinator.CopiedRecord{Key: r.Key, Record: record.Record{Version: versionOf(r), Kind: record.Value, Payload: r.Value, ExpiresAt: r.ExpiresAtMs}}
 	})
-	return c.insist(ctx, func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
-		defer cancel()
-		return c.Coordinator.Copy(ctx, c.target.ID, c.term, converted, fresh)
-	})
+	return c.insist(ctx, func(ctx context.Context) error { return c.Coordinator.Copy(ctx, c.target.ID, c.term, converted, fresh) })
 }
-
-// storeTimeout bounds one attempt to store a step.
-const storeTimeout = 15 * time.Second

@@ -22,6 +22,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/usage"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -44,6 +45,7 @@ type Config struct {
 	// BytesPerSecond bounds a scan. Reads counts the clients' reads at this node's replica.
 	BytesPerSecond int
 	Reads          func() uint64
+	Usage          *usage.Ledger
 }
 
 // Service implements adminv1.CopierServiceServer.
@@ -215,13 +217,7 @@ func (c *copier) promote(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// moment returns the watermark if the target is a moment of the source there, and else 0.
-func (c *copier) moment() uint64 {
-	if c.at.GetHorizon() == 0 || c.at.GetWatermark() < c.at.GetHorizon() && !mutant.On("moment-before-horizon") {
-		return 0
-	}
-	return c.at.GetWatermark()
-}
+func (c *copier) moment() uint64 { return topology.MomentOf(c.at) }
 
 // advance replaces the checkpoint.
 func (c *copier) advance(change func(*topologyv1.Checkpoint)) {

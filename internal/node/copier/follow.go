@@ -93,7 +93,7 @@ const maxRemembered = 1 << 14
 
 func (c *copier) changes(ctx context.Context, from client.CallOption) func(func(client.Change, error) bool) {
 	return c.from.Watch(ctx, client.Range{}, from, client.Namespace(c.source.Name), client.InOrder(), client.NoList(), client.Raw(),
-		client.RememberWithinNode(maxRemembered), client.Interrupted(func(err error) { c.stall(err.Error()) }))
+		client.RememberWithinNode(maxRemembered), client.StreamWithinNode(), client.Interrupted(func(err error) { c.stall(err.Error()) }))
 }
 
 // present returns a watermark that the source's logs have just closed. A scan that begins afterwards has all that precedes it.
@@ -207,7 +207,7 @@ func (c *copier) leftToScan(r *copied) bool {
 	if !c.scanning() || !t.FilledByJoins(c.target) || r.ExpiresAtMs != 0 || r.Deleted && !mutant.On("deletions-left-to-scan") {
 		return false
 	}
-	return t.VnodeOf(c.source, r.Key) >= coordinator.FirstUnscanned(c.at.GetScanToken()) || mutant.On("scanned-keys-left-to-scan")
+	return coordinator.IsUnscanned(t, c.source, r.Key, c.at.GetScanToken()) || mutant.On("scanned-keys-left-to-scan")
 }
 
 // scanPage copies the next page of the source's records.

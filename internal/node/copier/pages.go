@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
+	"github.com/kvasirdb/kvasir/internal/redis/collection"
 )
 
 // The key of a page has the partition key of its collection, so it changes with the rule. A change of a page does not name the collection,
@@ -42,6 +43,9 @@ func indexKey(id []byte) []byte {
 
 // place returns some records with their keys in the target, apart from the pages that are not needed.
 func (m *pageMover) place(ctx context.Context, records []*copied) (placed []*copied, err error) {
+	if !mutant.On("notes-taken-for-pages") { // they have no owner, and the source cannot be asked for one during a hold
+		records = slices.DeleteFunc(records, func(r *copied) bool { return collection.IsNote(r.Key) })
+	}
 	for _, r := range records {
 		if partition.IsPage(r.Key) && !r.Deleted && m.target.Partition != partition.None {
 			if id, number := partition.SplitPageKey(r.Key); number == partition.OwnerPage {
@@ -73,13 +77,11 @@ func (m *pageMover) place(ctx context.Context, records []*copied) (placed []*cop
 	return placed, nil
 }
 
-// askSource places a collection whose owner page has not been copied yet. It has no owner if it is garbage.
+// askSource places a collection whose owner page has not been copied yet. It has no owner if it is garbage. The answer may be later than
+// the watermark. That does not move the horizon: only conversions move pages, and their last watermark follows all that the source has served.
 func (m *pageMover) askSource(ctx context.Context, id, page []byte) (placement, error) {
 	key := m.source.Partition.PageKey(page, id, partition.OwnerPage)
 	v, err := m.get(ctx, m.from, m.source, key)
-	if err == nil && m.at.GetHorizon() != 0 {
-		err = m.readAhead(ctx)
-	}
 	if err != nil || v.Value == nil {
 		return placement{}, err
 	}

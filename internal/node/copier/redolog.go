@@ -40,8 +40,6 @@ var maxChunkBytes = metamorphic.Limit("copier.maxChunkBytes", 256<<10, 256)
 
 var inLinks = client.Namespace(topology.LinksNamespace)
 
-func headKey(target uint32) []byte { return fmt.Appendf(nil, "standby/%d", target) }
-
 func chunkKey(prefix string, i uint32) []byte {
 	return strconv.AppendUint([]byte(prefix), uint64(i), 10)
 }
@@ -60,13 +58,13 @@ func (s *Service) MayCertify(ctx context.Context, ns *topology.Namespace) bool {
 	if links == nil {
 		return false
 	}
-	rec, err := s.Coordinator.Current(ctx, links, headKey(ns.ID), kvv1.Fallback_FALLBACK_UNSPECIFIED)
+	rec, err := s.Coordinator.Current(ctx, links, topology.RedoLogKey(ns.ID), kvv1.Fallback_FALLBACK_UNSPECIFIED)
 	return err == nil && proto.Unmarshal(rec.Payload, head) == nil && hlc.Timestamp(head.GetApplied()).Millis() > s.Clock.Now()-currentWithin.Milliseconds()
 }
 
 // open takes the log over from earlier copiers, and applies its batch.
 func (l *redoLog) open(ctx context.Context) error {
-	v, err := l.own.Get(ctx, headKey(l.target.ID), inLinks)
+	v, err := l.own.Get(ctx, topology.RedoLogKey(l.target.ID), inLinks)
 	if l.head = (&adminv1.RedoLog{}); err == nil {
 		l.version, err = v.Receipt.Version, proto.Unmarshal(v.Value, l.head)
 	}
@@ -91,7 +89,7 @@ func (l *redoLog) open(ctx context.Context) error {
 	if err := l.commit(ctx, l.at.GetWatermark(), l.head.GetAheadMs()); err != nil {
 		return err
 	}
-	for r, err := range l.own.Scan(ctx, client.Range{Prefix: append(headKey(l.target.ID), '/'), End: l.prefixOfTerm(), KeysOnly: true}, inLinks) {
+	for r, err := range l.own.Scan(ctx, client.Range{Prefix: append(topology.RedoLogKey(l.target.ID), '/'), End: l.prefixOfTerm(), KeysOnly: true}, inLinks) {
 		if err == nil {
 			_, err = l.own.Delete(ctx, r.Key, inLinks)
 		}
@@ -103,7 +101,9 @@ func (l *redoLog) open(ctx context.Context) error {
 }
 
 // prefixOfTerm precedes the keys of this copier's chunks, and follows those of earlier ones.
-func (l *redoLog) prefixOfTerm() []byte { return fmt.Appendf(headKey(l.target.ID), "/%016x/", l.term) }
+func (l *redoLog) prefixOfTerm() []byte {
+	return fmt.Appendf(topology.RedoLogKey(l.target.ID), "/%016x/", l.term)
+}
 
 func (l *redoLog) chunkPrefix() string { return fmt.Sprintf("%s%d/", l.prefixOfTerm(), l.turn) }
 
@@ -118,7 +118,7 @@ func (l *redoLog) write(ctx context.Context, head *adminv1.RedoLog) error {
 	if err != nil {
 		return err
 	}
-	receipt, err := l.own.Put(ctx, headKey(l.target.ID), encoded, inLinks, when) // after an unknown outcome, the next term finds out
+	receipt, err := l.own.Put(ctx, topology.RedoLogKey(l.target.ID), encoded, inLinks, when) // after an unknown outcome, the next term finds out
 	if errors.Is(err, client.ErrConflict) {
 		return errLogTaken
 	}

@@ -49,6 +49,7 @@ type Account struct {
 	// ReplyBytes are the usual sizes of the replies to gets, puts and scans.
 	ReplyBytes [Scans + 1]Mean
 	Bucket     Bucket
+	Throttle   Throttle
 	// history has the oldest snapshot first. It is empty while the counts have not changed for a minute, and idle has them then.
 	// Ledger.mu guards both.
 	history []snapshot

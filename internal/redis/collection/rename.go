@@ -1,6 +1,8 @@
 package collection
 
 import (
+	"bytes"
+
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -17,6 +19,9 @@ var noteID = make([]byte, partition.IDBytes)
 func RenameNote(rule partition.Rule, from, to []byte) (key, value []byte) {
 	return rule.PageKey(from, noteID, xxhash.Sum64(from)), append(varint.AppendBytes(nil, from), to...)
 }
+
+// IsNote reports whether a stored key is that of a note.
+func IsNote(key []byte) bool { return bytes.HasPrefix(key, partition.PagePrefix(noteID)) }
 
 // NotesEnd is the end of a range that has the keys of users and the notes, but no other pages.
 func NotesEnd() []byte { return record.PrefixEnd(partition.PagePrefix(noteID)) }

@@ -20,7 +20,14 @@ import (
 
 func single(t *testing.T, cfg sim.Config, test func(t *testing.T, c *cluster)) {
 	bubble(t, func(t *testing.T, start func(string, sim.Config) *cluster) {
+		change := cfg.Node
 		cfg.Redis = true
+		cfg.Node = func(n *node.Config) {
+			n.HTTPListen = strings.Replace(n.Listen, ":7400", ":7405", 1)
+			if change != nil {
+				change(n)
+			}
+		}
 		test(t, start("eu", cfg))
 	})
 }
