@@ -322,7 +322,8 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored: n.store.Get, PartitionFull: n.partitions.Full, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
-		Window: n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
+		Observer: &n.gateways.crossings,
+		Window:   n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 			if sweeper.Owns(program) {
 				return sweeper.Interpret(program, tx)

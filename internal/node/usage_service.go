@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
@@ -53,10 +54,11 @@ func (s usageService) SampleCrossings(ctx context.Context, r *adminv1.SampleCros
 	if err != nil {
 		return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", err).With("field", "partition")
 	}
-	if found := s.node.gateways.crossings.Sample(ctx, r.GetNamespace(), rule, min(time.Duration(r.GetDurationMs())*time.Millisecond, maxSample)); found != nil {
+	wanted := crossing.Kind{Rule: rule, Conditional: r.GetConditional()}
+	if found := s.node.gateways.crossings.Sample(ctx, r.GetNamespace(), wanted, min(time.Duration(r.GetDurationMs())*time.Millisecond, maxSample)); found != nil {
 		return found, nil
 	}
-	return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "another dry run is observing the commands: try again when that has ended")
+	return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "another kvctl is observing the requests of this namespace: try again when that has ended")
 }
 
 // collectTimes has the times of a call go into its reply, and not into this node's slow log.

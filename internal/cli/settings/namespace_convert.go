@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -23,6 +24,7 @@ type conversion struct {
 	cluster *connect.Connection
 	request adminv1.ConvertNamespaceRequest
 	redis   bool
+	force   bool
 	observe time.Duration
 	// old is the namespace in t, and wanted is what it becomes.
 	t           *topology.Topology
@@ -35,7 +37,8 @@ func (c *conversion) addFlags(cmd *cobra.Command) {
 	l.BoolVar(&c.request.Conditional, "conditional", false, "convert it so that writes can have conditions")
 	l.StringVar(&c.request.Partition, "partition", "", "convert it to another `RULE`: key, prefix:SEPARATOR:COUNT, tag or none")
 	l.BoolVar(&c.request.DryRun, "dry-run", false, "tell what a conversion would change, and change nothing")
-	l.Var(terminal.DurationFlag(&c.observe, 10*time.Second, time.Second), "observe", "with --dry-run: how long to observe the commands of Redis")
+	l.Var(terminal.DurationFlag(&c.observe, 10*time.Second, time.Second), "observe", "how long to observe the requests before a conversion that could break some")
+	l.BoolVar(&c.force, "force", false, "convert it although requests that are in use would fail")
 }
 
 // parse reports whether the flags ask for a conversion. others has the other settings.
@@ -48,6 +51,8 @@ func (c *conversion) parse(cmd *cobra.Command, name string, others *adminv1.Upda
 		return false, nil
 	case r.DryRun && (!converts || proto.Size(set) > 0):
 		return false, terminal.Usagef("--dry-run is only for --redis, --conditional and --partition: leave the other settings out")
+	case c.force && !converts:
+		return false, terminal.Usagef("--force is only for --redis, --conditional and --partition")
 	case c.redis && r.Partition == "key":
 		return false, errRedisByKey
 	case converts && (set.N != nil || set.WriteQuorum != nil || set.ReadQuorum != nil || set.GetReadOnly() || set.OneRoundTrip != nil || set.ProposerRegion != nil):
@@ -64,26 +69,31 @@ func (c *conversion) run(ctx context.Context, others *adminv1.UpdateNamespaceReq
 	if err := c.ask(ctx); err != nil {
 		return err
 	}
-	if others.GetIfChangedEpoch() != 0 || proto.Size(others.GetSettings()) > 0 {
-		if _, err := c.cluster.Leader().UpdateNamespace(ctx, others); err != nil {
-			return err
-		}
-	}
 	if c.old.Conditional == c.wanted.Conditional && c.old.Partition == c.wanted.Partition {
-		return c.keepKind(ctx, dryRun, others.GetSettings().FeedMs != nil)
+		return c.keepKind(ctx, dryRun, others)
 	}
 	f := c.newForecast(ctx)
 	if dryRun {
 		return f.print(ctx)
 	}
-	if err := f.check(ctx); err != nil && c.t.Replacement(c.old.ID) == nil {
-		return err
+	if c.t.Replacement(c.old.ID) == nil { // otherwise the command only waits for the conversion that is running
+		if err := f.check(ctx); err != nil {
+			return err
+		}
+	}
+	if others.GetIfChangedEpoch() != 0 || proto.Size(others.GetSettings()) > 0 {
+		if _, err := c.cluster.Leader().UpdateNamespace(ctx, others); err != nil {
+			return err
+		}
 	}
 	for _, warning := range f.changes() {
 		c.term.Warn("%s", warning)
 	}
 	c.request.DryRun, c.request.TotalBytes, c.request.Feed = false, f.bytes, c.redis && others.GetSettings().FeedMs == nil
 	resp, err := c.cluster.Leader().ConvertNamespace(ctx, &c.request)
+	if err != nil && proto.Size(others.GetSettings()) > 0 {
+		return terminal.Reworded(err, "the other settings of namespace %s were changed, but the conversion has met an error: %s", c.old.Name, err)
+	}
 	if err != nil || resp.GetOperation() == nil { // another command has been faster
 		return err
 	}
@@ -138,13 +148,17 @@ func (c *conversion) ask(ctx context.Context) (err error) {
 	return err
 }
 
-// keepKind is for a namespace that needs no conversion. It may still lack the feed of --redis.
-func (c *conversion) keepKind(ctx context.Context, dryRun, feedGiven bool) error {
-	if !c.redis || c.old.Feed.On() || dryRun || feedGiven {
+// keepKind is for a namespace that needs no conversion. It gets the other settings, and the feed of --redis if it lacks that, in one change.
+func (c *conversion) keepKind(ctx context.Context, dryRun bool, others *adminv1.UpdateNamespaceRequest) error {
+	set := others.GetSettings()
+	if c.redis && !c.old.Feed.On() && !dryRun && set.FeedMs == nil {
+		set.FeedMs = new(uint64(redisFeed.Milliseconds()))
+		set.FeedValues = cmp.Or(set.FeedValues, new(!c.old.Limits.Evict))
+	}
+	if proto.Size(set) == 0 && others.GetIfChangedEpoch() == 0 {
 		return printChanged(c.term, "no conversion is needed for", c.wanted.Proto(), c.t.Epoch, nil, nil)
 	}
-	set := &adminv1.NamespaceSettings{FeedMs: new(uint64(redisFeed.Milliseconds())), FeedValues: new(!c.old.Limits.Evict)}
-	resp, err := c.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: c.old.Name, Settings: set})
+	resp, err := c.cluster.Leader().UpdateNamespace(ctx, others)
 	if err != nil {
 		return err
 	}

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -39,14 +39,16 @@ type forecast struct {
 	freeNode string
 	// obstacles are sentences that say why the conversion would fail.
 	obstacles []string
-	observed  uint64
-	crossings []*adminv1.SampleCrossingsResponse_Crossing
+	// down has the incarnations of the nodes that the orchestrators cannot reach.
+	down map[uint64]bool
+	load observation
 }
 
 func (c *conversion) newForecast(ctx context.Context) *forecast {
-	f := &forecast{conversion: c}
+	f := &forecast{conversion: c, down: map[uint64]bool{}}
 	if v, err := connect.Fetch(ctx, c.cluster); err == nil { // a user who only manages the namespace learns neither
 		for _, n := range v.All() {
+			_, f.down[n.Incarnation] = n.UnhealthySince()
 			if free := n.Status.GetDiskAvailableBytes(); n.Role == topology.Data && free > 0 && (f.free == 0 || free < f.free) {
 				f.free, f.freeNode = free, n.Name
 			}
@@ -64,7 +66,7 @@ func (f *forecast) room() uint64 {
 	return max(share, slices.Max(append(slices.Collect(maps.Values(f.partitions)), 0)))
 }
 
-// check returns an error if the conversion cannot succeed. It reads the records only if a partition may be too large.
+// check returns an error if the conversion cannot succeed, or would break the requests that are running. It reads the records only if a partition may be too large.
 func (f *forecast) check(ctx context.Context) error {
 	sizes, err := sizesOf(ctx, f.cluster, f.t)
 	if err != nil {
@@ -75,7 +77,13 @@ func (f *forecast) check(ctx context.Context) error {
 			return err
 		}
 	}
-	return f.refusal()
+	if err := f.refusal(); err != nil || f.force {
+		return err
+	}
+	if err := f.observeLoad(ctx); err != nil {
+		return terminal.Reworded(err, "%s; nothing was changed: try again, or add --force to convert without knowing which requests would fail", err)
+	}
+	return f.breakage()
 }
 
 func (f *forecast) refusal() error {
@@ -95,7 +103,7 @@ func (f *forecast) changes() (out []string) {
 		out = append(out, fmt.Sprintf("W and R go from %s and %s to quorum, as in every conditional namespace", f.old.W, f.old.R))
 	}
 	if f.old.HasHeads() && f.wanted.Partition != partition.None {
-		out = append(out, "commands and scripts that use keys of several partitions become slower, and some fail: --dry-run shows which")
+		out = append(out, "commands and scripts that use keys of several partitions become slower, and some fail")
 	}
 	if f.old.Partition.Groups() && f.wanted.Partition != partition.None {
 		out = append(out, "a scan in reverse must then stay within one partition of the new rule")
@@ -163,40 +171,6 @@ func (f *forecast) largest() []string {
 	return keys[:min(len(keys), 5)]
 }
 
-// sample has all nodes observe the commands of Redis. Only those that now share a partition can lose something.
-func (f *forecast) sample(ctx context.Context) error {
-	if !f.samples() {
-		return nil
-	}
-	f.term.Sayf("observing its commands for %s", display.DurationText(f.observe))
-	request := &adminv1.SampleCrossingsRequest{Namespace: f.old.Name, Partition: f.wanted.Partition.String(), DurationMs: uint32(f.observe.Milliseconds())}
-	nodes := connect.Unanswered[*adminv1.SampleCrossingsResponse](f.t, func(n *topology.Node) bool { return n.Role == topology.Data })
-	err := connect.AskAll(ctx, f.cluster, nodes, f.observe+f.cluster.Timeout, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.SampleCrossingsResponse, error) {
-		return adminv1.NewUsageServiceClient(cc).SampleCrossings(ctx, request)
-	})
-	for _, n := range nodes {
-		if n.Err != nil && err == nil {
-			err = fmt.Errorf("the commands at %s cannot be observed: %w", n.Name, n.Err)
-		}
-		f.observed += n.Answer.GetObserved()
-		for _, c := range n.Answer.GetCrossings() {
-			if i := slices.IndexFunc(f.crossings, func(o *adminv1.SampleCrossingsResponse_Crossing) bool {
-				return o.Command == c.Command && o.Failure == c.Failure
-			}); i >= 0 {
-				f.crossings[i].Count += c.Count
-			} else {
-				f.crossings = append(f.crossings, c)
-			}
-		}
-	}
-	slices.SortFunc(f.crossings, func(a, b *adminv1.SampleCrossingsResponse_Crossing) int {
-		return cmp.Or(cmp.Compare(b.Failure, a.Failure), cmp.Compare(b.Count, a.Count))
-	})
-	return err
-}
-
-func (f *forecast) samples() bool { return f.old.HasHeads() && f.wanted.Partition != partition.None }
-
 // times returns how long the conversion takes on an idle cluster, and on a busy one. The factors were measured against a scan.
 func (f *forecast) times() (idle, busy time.Duration) {
 	const switchTime, writeFactor, roundTime, restFactor = 8 * time.Second, 4, 200 * time.Microsecond, 12
@@ -207,10 +181,10 @@ func (f *forecast) times() (idle, busy time.Duration) {
 	return (switchTime + work).Round(time.Second), (switchTime + restFactor*work).Round(time.Second)
 }
 
-// print prints the forecast. The error says if the conversion would fail.
+// print prints the forecast. The error says if the conversion would be refused.
 func (f *forecast) print(ctx context.Context) error {
 	var both errgroup.Group
-	both.Go(func() error { return f.sample(ctx) })
+	both.Go(func() error { return f.observeLoad(ctx) })
 	if err := cmp.Or(f.scan(ctx), both.Wait()); err != nil {
 		return err
 	}
@@ -223,7 +197,7 @@ func (f *forecast) print(ctx context.Context) error {
 			partitions.Add(cmp.Or(strings.TrimPrefix(parse.Quote(p), `""`), "(all keys)"), display.SizeText(f.partitions[p]))
 			return display.Object{"partition", p, "bytes", f.partitions[p], "uncertain_bytes,omitempty", f.slack}
 		}),
-		"observed_commands", f.observed, "crossings", display.Convert(f.crossings, func(c *adminv1.SampleCrossingsResponse_Crossing) display.Object {
+		"working_partition,omitempty", f.workingRule(), "observed_commands", f.load.commands, "crossings", display.Convert(f.load.crossings, func(c *adminv1.SampleCrossingsResponse_Crossing) display.Object {
 			keys, would := display.Convert(c.Keys, func(key []byte) string { return parse.Quote(string(key)) }), "work, but as a transaction, which is slower"
 			if c.Failure != "" {
 				would = "FAIL: " + c.Failure
@@ -243,13 +217,13 @@ func (f *forecast) print(ctx context.Context) error {
 			"time", fmt.Sprintf("about %s, or %s under load; requests then wait for about a second", display.DurationText(idle), display.DurationText(busy)),
 		}
 		for _, change := range f.changes() {
-			fields = append(fields, "changes", strings.TrimSuffix(change, ": --dry-run shows which"))
+			fields = append(fields, "changes", change)
 		}
-		if f.samples() {
-			fields = append(fields, "observed", fmt.Sprintf("%s of Redis in %s; what runs less often is not shown", display.Plural(f.observed, "command"), display.DurationText(f.observe)))
+		if f.mayBreak() {
+			fields = append(fields, "observed", fmt.Sprintf("%s in %s; what runs less often is not shown", display.Plural(f.load.commands, "command"), display.DurationText(f.observe)))
 		}
 		display.Fields(w, fields...)
 		partitions.WriteBelow(w)
 		crossings.WriteBelow(w)
-	}), f.refusal())
+	}), f.refusal(), f.breakage())
 }

@@ -27,8 +27,13 @@ func NamespaceSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 --redis, --conditional and --partition give the namespace another kind, as in kvctl namespace
 create. An operation copies its records while it serves, and then holds its requests for about a
 second. The command waits for that. The disks need room for the copy, and the switch needs every
-node. The former records stay in NAME-before until you drop that. --dry-run tells what would change:
-room, time, the largest partitions, and the commands of Redis that would cross partitions.
+node. If the copy cannot keep up with the writes, these are slowed down until the switch. The former
+records stay in NAME-before until you drop that.
+
+A conversion that splits partitions first observes the requests for 10 s. If some of them would fail
+afterwards, it is refused unless you add --force, and the message names a rule that works. --dry-run
+makes the same checks, and shows the disk space, the time, the largest partitions, and the Redis
+commands that would cross partitions.
 
 Changing N starts an operation (see kvctl operation) that adds or removes one replica of each key at
 a time, while reads and writes continue; --wait shows its progress. If W and R are counts, strong

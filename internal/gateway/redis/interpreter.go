@@ -140,6 +140,7 @@ func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.
 			return nil, refusal("command %d is unknown, has the wrong number of words, names no keys, or writes without being allowed to", n+1)
 		}
 	}
+	i.cfg.Crossings.ObserveCall(name, req.GetKey(), p)
 	r, _, err := runInRound(ctx, &i.cfg, ns, p, [][]byte{req.GetKey()}, req.GetWrites())
 	if replaced(err) {
 		return i.Serve(ctx, req)

@@ -1,214 +1,141 @@
-// Package crossing finds the commands of a running load that would use several partitions under another rule, and says which of them would
-// fail there. It only observes, and only while somebody asks.
+// Package crossing finds the requests of a running load that would use several partitions or fail after a conversion, and tries other
+// partition rules on them. It only observes, and only while somebody asks.
 package crossing
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"crypto/sha1"
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
-	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 const (
 	// MaxPages is how many pages a transaction over partitions can write. It leaves room for the keys themselves.
 	MaxPages = txn.MaxKeys * 9 / 10
-	// maxCrossings bounds the results of a sample, and maxKeyBytes their keys.
+	// maxCrossings bounds the results of a sample that do not fail, and also those that do. maxKeyBytes bounds their keys.
 	maxCrossings = 100
 	maxKeyBytes  = 64
 )
 
-// Sampler takes one sample at a time. The zero value and nil are ready for use.
-type Sampler struct{ current atomic.Pointer[sample] }
-
-type sample struct {
-	namespace string
-	rule      partition.Rule
-	observed  atomic.Uint64
-	mu        sync.Mutex
-	found     map[[2]string]*adminv1.SampleCrossingsResponse_Crossing
+// Kind is what a namespace would become.
+type Kind struct {
+	Rule        partition.Rule
+	Conditional bool
 }
 
-// Sample observes the programs of a namespace for a while. It returns nil if another sample is being taken.
-func (s *Sampler) Sample(ctx context.Context, namespace string, rule partition.Rule, d time.Duration) *adminv1.SampleCrossingsResponse {
-	m := &sample{namespace: namespace, rule: rule, found: map[[2]string]*adminv1.SampleCrossingsResponse_Crossing{}}
-	if !s.current.CompareAndSwap(nil, m) {
+// Sampler takes one sample at a time of each namespace. The zero value and nil are ready for use.
+type Sampler struct {
+	// running counts the samples, so that a request costs one load while there are none.
+	running atomic.Int32
+	// samples has a *sample by the name of its namespace.
+	samples sync.Map
+}
+
+type sample struct {
+	wanted   Kind
+	observed atomic.Uint64
+	mu       struct {
+		sync.Mutex
+		found map[finding]*adminv1.SampleCrossingsResponse_Crossing
+		// failing is how many of found have a failure.
+		failing      int
+		alternatives []alternative
+	}
+}
+
+// finding identifies a row of the result.
+type finding struct{ command, failure string }
+
+// Sample observes the requests of a namespace for a while. It returns nil if another sample of that namespace is being taken.
+func (s *Sampler) Sample(ctx context.Context, namespace string, wanted Kind, d time.Duration) *adminv1.SampleCrossingsResponse {
+	m := &sample{wanted: wanted}
+	m.mu.found, m.mu.alternatives = map[finding]*adminv1.SampleCrossingsResponse_Crossing{}, newAlternatives()
+	if _, taken := s.samples.LoadOrStore(namespace, m); taken {
 		return nil
 	}
+	s.running.Add(1)
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
 	}
-	s.current.Store(nil)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	found := slices.Collect(maps.Values(m.found))
-	m.found = nil
-	return &adminv1.SampleCrossingsResponse{Crossings: found, Observed: m.observed.Load()}
+	s.running.Add(-1)
+	s.samples.Delete(namespace)
+	return m.end()
 }
 
 func (s *Sampler) of(namespace string) *sample {
-	if s == nil {
+	if s == nil || s.running.Load() == 0 {
 		return nil
 	}
-	if m := s.current.Load(); m != nil && m.namespace == namespace {
-		return m
+	found, _ := s.samples.Load(namespace)
+	m, _ := found.(*sample)
+	return m
+}
+
+// end returns the result. Requests that end later are not noted.
+func (m *sample) end() *adminv1.SampleCrossingsResponse {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	r := &adminv1.SampleCrossingsResponse{Crossings: slices.Collect(maps.Values(m.mu.found)), Observed: m.observed.Load()}
+	for i := range m.mu.alternatives {
+		r.Alternatives = append(r.Alternatives, m.mu.alternatives[i].proto())
 	}
-	return nil
+	m.mu.found = nil
+	return r
 }
 
-// Suspects reports whether some commands have to run as a program by themselves, so that a sample can judge them.
-func (s *Sampler) Suspects(namespace string, keys [][]byte, traits engine.Traits) bool {
-	m := s.of(namespace)
-	return m != nil && (traits.Has(engine.Script) || len(keys) > 1 && !m.together(keys...))
+// verdict is what a request would do under a rule.
+type verdict struct {
+	// failure says why the request would fail. crosses is set if it would run as a transaction over partitions instead.
+	failure string
+	crosses bool
+	// keys are up to two keys that show the cause.
+	keys [][]byte
 }
 
-func (m *sample) together(keys ...[]byte) bool {
-	_, shared := m.rule.OfAll(keys)
-	return shared || len(keys) == 1
-}
-
-// Observe returns the rows on which a program is to run. done must be called with its error.
-func (s *Sampler) Observe(namespace string, p *engine.Program, rows engine.Rows) (_ engine.Rows, done func(error)) {
-	m := s.of(namespace)
-	if m == nil || len(p.Commands) == 0 {
-		return rows, func(error) {}
-	}
-	m.observed.Add(uint64(len(p.Commands)))
-	if len(p.Commands) > 1 && !p.Multi { // a pipeline without suspects
-		return rows, func(error) {}
-	}
-	o := &observed{Rows: rows, sample: m, footprint: p.Footprint(), pages: map[string]bool{}}
-	return o, func(err error) {
-		if _, exceeded := err.(engine.Exceeded); err == nil || exceeded {
-			o.judge(p)
-		}
-	}
-}
-
-// observed are rows that note what a program does with them.
-type observed struct {
-	engine.Rows
-	*sample
-	footprint engine.Footprint
-	// undeclared is a key that a script could no longer use.
-	undeclared []byte
-	// pages are those that it has written, up to one too many.
-	pages     map[string]bool
-	readBytes int
-	scans     bool
-}
-
-func (o *observed) Holds(key []byte) bool {
-	declared := o.footprint.Keys
-	if o.undeclared == nil && !slices.ContainsFunc(declared, func(k []byte) bool { return bytes.Equal(k, key) }) {
-		if len(declared) == 0 || !o.together(append(slices.Clip(declared), key)...) {
-			o.undeclared = bytes.Clone(key)
-		}
-	}
-	return o.Rows.Holds(key)
-}
-
-func (o *observed) Get(key []byte) (engine.Row, error) {
-	row, err := o.Rows.Get(key)
-	if partition.IsPage(key) {
-		o.readBytes += len(key) + len(row.Value)
-	}
-	return row, err
-}
-
-func (o *observed) Put(key, value []byte, expiry engine.Expiry, frees bool) error {
-	if partition.IsPage(key) && len(o.pages) <= MaxPages {
-		o.pages[string(key)] = true
-	}
-	return o.Rows.Put(key, value, expiry, frees)
-}
-
-func (o *observed) Scan(r engine.Range, yield func(key, value []byte) bool) error {
-	o.scans = true
-	return o.Rows.Scan(r, yield)
-}
-
-// judge notes the program if it crosses partitions.
-func (o *observed) judge(p *engine.Program) {
-	f, failure := o.footprint, ""
-	lone := !p.Multi && len(p.Commands) == 1
-	keys := f.Keys[:min(len(f.Keys), 1):min(len(f.Keys), 1)]
-	if i := slices.IndexFunc(f.Keys, func(key []byte) bool { return !bytes.Equal(key, keys[0]) && !o.together(keys[0], key) }); i >= 0 {
-		keys = append(keys, f.Keys[i])
-	}
-	switch {
-	case o.undeclared != nil:
-		keys, failure = append(keys[:min(len(keys), 1)], o.undeclared), "it uses a key that is not among its KEYS"
-	case o.scans && (!lone || f.Any.Has(engine.Script)):
-		failure = "it has KEYS, SCAN or DBSIZE within a transaction or script"
-	case len(keys) < 2:
+// note judges a request under the wanted rule, and under all alternatives. key is one of the request's keys, or nil.
+func (m *sample) note(command func() string, key []byte, under func(partition.Rule) verdict) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.mu.found == nil {
 		return
-	case len(f.Keys) > txn.MaxKeys && !(lone && f.All.Has(engine.KeyByKey)):
-		failure = fmt.Sprintf("it has more than %d keys", txn.MaxKeys)
-	case len(o.pages) > MaxPages, o.readBytes > engine.SmallBytes, o.movesMany(p):
-		failure = "its collections are too large"
 	}
-	at := [2]string{nameOf(p), failure}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.found[at] == nil && o.found != nil && len(o.found) < maxCrossings {
-		o.found[at] = &adminv1.SampleCrossingsResponse_Crossing{Command: at[0], Failure: failure}
-		for _, key := range keys {
-			o.found[at].Keys = append(o.found[at].Keys, bytes.Clone(key[:min(len(key), maxKeyBytes)]))
-		}
+	if v := under(m.wanted.Rule); v.failure != "" || v.crosses {
+		m.add(finding{command(), v.failure}, v.keys)
 	}
-	if c := o.found[at]; c != nil {
-		c.Count++
+	for i := range m.mu.alternatives {
+		a := &m.mu.alternatives[i]
+		a.add(key, under(a.rule))
 	}
 }
 
-// membersPerPage is about how many small members a page has.
-const membersPerPage = 50
-
-// movesMany reports whether a program has renamed a large collection. Within a partition that writes one page, and else all.
-func (o *observed) movesMany(p *engine.Program) bool {
-	for _, args := range p.Commands {
-		if name := engine.Find(args).Name; name == "rename" || name == "renamenx" {
-			var members int
-			row, _ := o.Rows.Get(p.Database.Stored(args[2])) // the program has read it
-			label := partition.Shown(row.Value)
-			if _, _ = fmt.Sscanf(string(label), "("+partition.LabelType(label)+" of %d)", &members); members > MaxPages*membersPerPage {
-				return true
-			}
-		}
+// add counts a finding. Slower commands have a bound of their own, so they cannot crowd out a failure.
+// REQUIRES: m.mu is held.
+func (m *sample) add(f finding, keys [][]byte) {
+	if known := m.mu.found[f]; known != nil {
+		known.Count++
+		return
 	}
-	return false
-}
-
-// nameOf returns the names of a program's commands.
-func nameOf(p *engine.Program) string {
-	var names []string
-	for _, args := range p.Commands {
-		name := strings.ToUpper(engine.Find(args).Name)
-		switch {
-		case strings.HasPrefix(name, "EVALSHA"):
-			name = fmt.Sprintf("EVAL %.8s", bytes.ToLower(args[1]))
-		case strings.HasPrefix(name, "EVAL"):
-			name = fmt.Sprintf("EVAL %.4x", sha1.Sum(args[1]))
-		}
-		if !slices.Contains(names, name) && len(names) < 8 {
-			names = append(names, name)
-		}
+	alike := len(m.mu.found) - m.mu.failing
+	if f.failure != "" {
+		alike = m.mu.failing
 	}
-	if p.Multi {
-		return "MULTI " + cmp.Or(strings.Join(names, ", "), "-")
+	if alike == maxCrossings {
+		return
 	}
-	return names[0]
+	c := &adminv1.SampleCrossingsResponse_Crossing{Command: f.command, Failure: f.failure, Count: 1}
+	for _, key := range keys {
+		c.Keys = append(c.Keys, bytes.Clone(key[:min(len(key), maxKeyBytes)]))
+	}
+	m.mu.found[f] = c
+	if f.failure != "" {
+		m.mu.failing++
+	}
 }

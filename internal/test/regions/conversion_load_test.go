@@ -1,0 +1,233 @@
+package regions
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
+)
+
+// keepDoing repeats a function until the result is called.
+func keepDoing(pause time.Duration, do func(i int)) (stop func()) {
+	var stopped atomic.Bool
+	var running sync.WaitGroup
+	running.Go(func() {
+		for i := 0; !stopped.Load(); i++ {
+			do(i)
+			time.Sleep(pause)
+		}
+	})
+	return func() {
+		stopped.Store(true)
+		running.Wait()
+	}
+}
+
+// keepSending repeats some Redis commands, all of which have to succeed.
+func (c *cluster) keepSending(commands ...[]string) (stop func()) {
+	conn := c.Redis("node2")
+	end := keepDoing(200*time.Millisecond, func(int) {
+		for _, args := range commands {
+			if reply, err := conn.Do(args...); err != nil || reply[0] == '-' {
+				c.t.Errorf("%.60s: %q, %v", args, reply, err)
+			}
+		}
+	})
+	return func() {
+		end()
+		conn.Close()
+	}
+}
+
+// madeUpKey is a script like those of BullMQ, which use keys that are not among their KEYS.
+func madeUpKey(counter, prefix string) []string {
+	return []string{"EVAL", "return redis.call('HSET', ARGV[1] .. redis.call('INCR', KEYS[1]), 'data', 'x')", "1", counter, prefix}
+}
+
+func TestAConversionThatWouldBreakScriptsNamesARuleThatWorks(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --redis")
+		stop := c.keepSending(madeUpKey("bull:mail:id", "bull:mail:"), madeUpKey("bull:video:id", "bull:video:"))
+		defer stop()
+		before := *c.topology().Namespace("default")
+		c.refuses("namespace set default --partition tag --dry-run", "FAIL: it uses a key that is not among its KEYS", "--partition prefix:::2")
+		c.refuses("namespace set default --partition tag --ttl 1h", "EVAL", "--partition prefix:::2", "--force")
+		if after := *c.topology().Namespace("default"); after != before {
+			t.Errorf("a refusal has changed %+v to %+v", before, after)
+		}
+		c.do("namespace set default --partition prefix:::2")
+		time.Sleep(time.Second)
+	})
+}
+
+func TestAConversionIsRefusedForEachRequestThatWouldFail(t *testing.T) {
+	multi := func(keys, valueBytes int) (commands [][]string) {
+		for i := range keys {
+			commands = append(commands, []string{"SET", fmt.Sprint("token", i), strings.Repeat("v", valueBytes)})
+		}
+		return slices.Concat([][]string{{"MULTI"}}, commands, [][]string{{"EXEC"}})
+	}
+	redis := func(commands ...[]string) func(*cluster) func() {
+		return func(c *cluster) func() { return c.keepSending(commands...) }
+	}
+	library := func(do func(ctx context.Context, c *client.Client) error) func(*cluster) func() {
+		return func(c *cluster) func() {
+			return keepDoing(200*time.Millisecond, func(int) {
+				if err := do(c.t.Context(), c.client); err != nil {
+					c.t.Error(err)
+				}
+			})
+		}
+	}
+	for name, test := range map[string]struct {
+		load       func(*cluster) (stop func())
+		rule, text string
+	}{
+		"many keys":    {redis(multi(101, 1)...), "tag", "more than 100 keys). No other partition rule helps"},
+		"large values": {redis(multi(5, 900_000)...), "tag", "too large for a transaction"},
+		"a count":      {redis([]string{"EVAL", "return redis.call('DBSIZE')", "0"}), "tag", "DBSIZE within"},
+		"empty queue":  {redis([]string{"LPOP", "queue"}), "key", "collections need a partition rule other than key). With --partition"},
+		"reverse scan": {library(func(ctx context.Context, c *client.Client) error {
+			_, _, err := c.ScanPage(ctx, client.Range{Prefix: []byte("user/7/")}, nil, client.Reverse())
+			return err
+		}), "tag", "--partition prefix:/:2"},
+		"call of Redis": {library(func(ctx context.Context, c *client.Client) error {
+			_, err := c.Redis(ctx, client.RedisCall{Key: []byte("q.a"), Writes: true, Commands: [][]string{{"LMOVE", "q.a", "q.b", "LEFT", "LEFT"}}})
+			return err
+		}), "tag", "--partition prefix:.:1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+				c.do("namespace set default --redis")
+				stop := test.load(c)
+				c.refuses("namespace set default --observe 1s --partition "+test.rule, test.text)
+				c.do("namespace set default --observe 1s --dry-run --force --partition "+test.rule, "FAIL")
+				c.do("namespace set default --force --wait=false --partition " + test.rule)
+				stop()
+				c.awaitOperation()
+			})
+		})
+	}
+}
+
+func TestAConversionIsRefusedForQuorumsWithPlaces(t *testing.T) {
+	threeByThree(t, func(t *testing.T, c *cluster) {
+		stop := keepDoing(200*time.Millisecond, func(int) { c.do("put k 1 --w quorum@local") })
+		c.refuses("namespace set default --conditional --observe 1s", "quorum@local")
+		stop()
+	})
+}
+
+// The source takes a pipeline in one round, and the target needs a round for each key.
+func TestAConversionEndsUnderALoadThatOutrunsTheCopier(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		const keys = 512
+		c.do("namespace set default --redis")
+		c.Net.SetLatency(func(from, to string) (base, jitter time.Duration) { return 60 * time.Millisecond, 0 })
+		conn, last := c.Redis("node1"), 0
+		defer conn.Close()
+		stop := keepDoing(0, func(i int) {
+			if c.topology().Namespace("default").Partition.String() != "none" {
+				time.Sleep(time.Second)
+				return
+			}
+			var pipeline []byte
+			for key := range keys {
+				pipeline = append(pipeline, resp.Encode("SET", fmt.Sprint(i%4, "/", key), fmt.Sprint(i))...)
+			}
+			if err := conn.Send(pipeline); err != nil {
+				t.Error(err)
+			}
+			for range keys {
+				if reply, err := conn.Receive(); reply != "+OK\r\n" {
+					t.Errorf("a write during the conversion: %q, %v", reply, err)
+					return
+				}
+			}
+			last = i
+		})
+		defer stop()
+		c.do("namespace set default --partition tag --observe 1s --wait=false")
+		c.eventually("operation show "+c.lastOperation(), "each node writes at most")
+		c.awaitOperation()
+		stop()
+		stored := c.records()
+		for key := range keys {
+			if got := stored[fmt.Sprint(last%4, "/", key)].Value; string(got) != fmt.Sprint(last) {
+				t.Fatalf("key %d has %q, and %d was acknowledged", key, got, last)
+			}
+		}
+	})
+}
+
+// During a hold, the source answers no question about a note.
+func TestAConversionEndsAmongFrequentRenames(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --redis")
+		stop := c.keepSending([]string{"SET", "{t}new", "1"}, []string{"RENAME", "{t}new", "{t}current"})
+		defer stop()
+		c.do("namespace set default --partition tag --observe 1s --wait=false")
+		c.awaitStage("default", topology.Held)
+		time.Sleep(2 * time.Second)
+		if rule := c.topology().Namespace("default").Partition; rule.String() != "tag" {
+			t.Errorf("after the first hold, the rule is %s", rule)
+		}
+	})
+}
+
+// A write waits in a node that is paused, while its client repeats it at another node, and writes again.
+func TestAWriteThatIsLateStaysOutAfterAConversion(t *testing.T) {
+	for _, flags := range []string{"--redis", "--conditional"} {
+		t.Run(flags, func(t *testing.T) {
+			single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+				c.do("namespace set default " + flags)
+				c.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return 10 * time.Millisecond, 0 })
+				for i, paused := range c.nodes() {
+					other, ended := c.nodes()[(i+1)%3], sync.WaitGroup{}
+					var keys []string
+					for n := range 12 { // the pause finds them in each phase, at the paused node or on their way to it
+						key := fmt.Sprint(paused, n)
+						keys = append(keys, key)
+						ended.Go(func() {
+							_, _, _ = c.writeBy(time.Now().Add(500*time.Millisecond), []string{paused, other}[n%2], http.MethodPut, "/v1/kv/default/"+key, "old")
+						})
+						time.Sleep(5 * time.Millisecond)
+					}
+					c.Pause(paused)
+					time.Sleep(time.Second)
+					var repeated sync.WaitGroup
+					for _, key := range keys {
+						repeated.Go(func() {
+							for range 10 {
+								if status, _, _ := c.writeBy(time.Now().Add(time.Second), other, http.MethodPut, "/v1/kv/default/"+key, "new"); status == http.StatusOK {
+									return
+								}
+								time.Sleep(time.Second)
+							}
+							t.Errorf("%s takes no write of %s", other, key)
+						})
+					}
+					repeated.Wait()
+					c.Resume(paused)
+					ended.Wait()
+					time.Sleep(20 * time.Second)
+				}
+				for key, r := range c.records() {
+					if string(r.Value) != "new" {
+						t.Errorf("%s has gone back to %q", key, r.Value)
+					}
+				}
+			})
+		})
+	}
+}
