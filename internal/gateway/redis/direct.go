@@ -36,9 +36,13 @@ const conflictTimeout = 5 * time.Second
 
 var errAlwaysAhead = &kverror.Error{Reason: kverror.ReasonContended, Message: "other writes of the key were always ahead: nothing was written"}
 
+// directly runs a program by single requests. Each has its own deadline, and no other client waits for the program. So it needs no limit of
+// time, and DBSIZE, KEYS and SCAN can read any number of keys.
 func (c *call) directly(p *engine.Program) (engine.Result, error) {
+	env := c.envHere()
+	env.Limits.NoWorkLimit = true
 	for began := time.Now(); time.Since(began) < conflictTimeout; {
-		if r, err := c.executeHere(c.ctx, p, &directRows{call: c}); err != errRaced {
+		if r, err := engine.Execute(c.ctx, p, &directRows{call: c}, env); err != errRaced {
 			return r, err
 		}
 	}

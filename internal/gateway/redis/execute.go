@@ -38,11 +38,16 @@ func envIn(env engine.Env, t *topology.Topology, namespace string) *engine.Env {
 	return &env
 }
 
-// executeHere runs a program at this node.
-func (c *call) executeHere(ctx context.Context, p *engine.Program, rows engine.Rows) (engine.Result, error) {
+// envHere returns the env of a program that runs at this node.
+func (c *call) envHere() *engine.Env {
 	env := envIn(c.env, c.cfg.Topology(), c.namespace)
 	env.Session = session{c}
-	return engine.Execute(ctx, p, rows, env)
+	return env
+}
+
+// executeHere runs a program at this node.
+func (c *call) executeHere(ctx context.Context, p *engine.Program, rows engine.Rows) (engine.Result, error) {
+	return engine.Execute(ctx, p, rows, c.envHere())
 }
 
 func (c *conn) program(commands ...[][]byte) *engine.Program {

@@ -17,6 +17,8 @@ type Limits struct {
 	Large bool
 	// Time is for the whole program, unless that is one command which only removes. ScriptTime is for a script between two commands.
 	Time, ScriptTime time.Duration
+	// NoWorkLimit lifts Time and MaxSteps, for a program that holds up no other while it runs.
+	NoWorkLimit bool
 }
 
 // SmallBytes and MaxSteps are the limits of a program that shares its node with many others.
@@ -42,16 +44,27 @@ func (x *execution) tooManyBytes() error {
 
 // checkWork is collection.Budget.Check.
 func (x *execution) checkWork() error {
-	if x.began.IsZero() { // most programs end before their first check
-		x.began = time.Now()
-	}
-	switch commands := x.program.Commands; {
+	switch elapsed := x.elapsed(); {
+	case x.Limits.NoWorkLimit:
 	case !x.Limits.Large && x.budget.Steps > MaxSteps:
 		return x.exceeded("a command, script or transaction can visit 4,000,000 members and pages", "")
-	case time.Since(x.began) > x.Limits.Time && !(x.Limits.Large && len(commands) == 1 && Find(commands[0]).Has(Frees)), errors.Is(x.ctx.Err(), context.DeadlineExceeded):
+	case elapsed > x.Limits.Time && !x.isLargeRemoval(), errors.Is(x.ctx.Err(), context.DeadlineExceeded):
 		return x.tooLong()
 	}
 	return x.ctx.Err()
+}
+
+// elapsed returns the time since its first call. Most programs end before that, and never read the clock.
+func (x *execution) elapsed() time.Duration {
+	if x.began.IsZero() {
+		x.began = time.Now()
+	}
+	return time.Since(x.began)
+}
+
+func (x *execution) isLargeRemoval() bool {
+	commands := x.program.Commands
+	return x.Limits.Large && len(commands) == 1 && Find(commands[0]).Has(Frees)
 }
 
 func (x *execution) tooLong() error {
