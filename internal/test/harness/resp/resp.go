@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -69,12 +70,12 @@ func (c *Conn) Receive() (string, error) {
 		n *= 2
 		fallthrough
 	case '*', '~', '>':
-		for range n {
-			next, err := c.Receive()
-			if line += next; err != nil {
-				return line, err
-			}
+		parts := []string{line}
+		for i := 0; i < n && err == nil; i++ {
+			line, err = c.Receive()
+			parts = append(parts, line)
 		}
+		return strings.Join(parts, ""), err
 	}
 	return line, nil
 }
