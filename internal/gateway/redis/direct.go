@@ -38,9 +38,14 @@ var errAlwaysAhead = &kverror.Error{Reason: kverror.ReasonContended, Message: "o
 
 // directly runs a program by single requests. Each has its own deadline, and no other client waits for the program. So it needs no limit of
 // time, and DBSIZE, KEYS and SCAN can read any number of keys.
-func (c *call) directly(p *engine.Program) (engine.Result, error) {
+func (c *call) directly(p *engine.Program, f engine.Footprint) (engine.Result, error) {
 	env := c.envHere()
 	env.Limits.NoWorkLimit = true
+	if f.Any.Has(engine.AllKeys) {
+		growing := &reservation{server: c.Server}
+		defer growing.resize(0) // call.counted counts the finished reply
+		env.Limits.Reserve = growing.resize
+	}
 	for began := time.Now(); time.Since(began) < conflictTimeout; {
 		if r, err := engine.Execute(c.ctx, p, &directRows{call: c}, env); err != errRaced {
 			return r, err

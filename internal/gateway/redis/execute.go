@@ -121,7 +121,7 @@ func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r
 		r, err = c.atomically(atomic, p, f, keyByKey)
 	}
 	if keyByKey && servesKeyByKey(err, f) {
-		r, err = c.directly(p)
+		r, err = c.directly(p, f)
 	}
 	if waitsForPartition(err, f) && c.withinPartition(f.Keys) {
 		r, err = c.atomically([]path{round}, p, f, false)

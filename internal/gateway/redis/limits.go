@@ -39,6 +39,23 @@ func (s *Server) reserve(bytes int) bool {
 
 func (s *Server) release(bytes int) { s.reserved.Add(-int64(bytes)) }
 
+// reservation is memory that Server.reserve has counted, for something that grows.
+type reservation struct {
+	server *Server
+	bytes  int
+}
+
+// resize reports whether the node has room for a new size. Shrinking always succeeds.
+func (r *reservation) resize(bytes int) bool {
+	if bytes < r.bytes {
+		r.server.release(r.bytes - bytes)
+	} else if bytes > r.bytes && !r.server.reserve(bytes-r.bytes) {
+		return false
+	}
+	r.bytes = bytes
+	return true
+}
+
 // admitReply is rpc.GatewayConn.Reply, and endReply must follow it. The reply of a large command would never fit into what all others
 // share, so it counts with reserve.
 func (c *conn) admitReply(bytes int, repeatable bool) bool {

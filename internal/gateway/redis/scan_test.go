@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
@@ -84,5 +85,40 @@ func (c *talk) wantLong(reply string) {
 	}
 	if err != nil || string(got) != reply {
 		c.t.Fatalf("the reply is %.200q, %v; want %.200q", got, err, reply)
+	}
+}
+
+func TestScansOfLongKeys(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	keys := numbered("%04000d", 9000) // 34 MiB
+	kinds := []*talk{dial(t, c.gateways[0]), c.partitioned(t, "none")[0]}
+	c.set(t, map[string]string{topology.KeyMaxCommandBytes: "40MiB"})
+	for _, r := range kinds {
+		r.store(keys, "v")
+		for range 2 { // the first reply must give its memory back
+			r.send(resp.Encode("keys", "*"))
+			r.wantLong(string(resp.Encode(keys...)))
+		}
+		var scanned []string
+		for cursor := "00"; cursor != "0"; {
+			page, ok := dump.Parse([]byte(r.do("scan", cursor, "count", "10000"))).([]any)
+			if !ok {
+				t.Fatalf("SCAN fails after %d keys", len(scanned))
+			}
+			cursor = page[0].(string)
+			for _, key := range page[1].([]any) {
+				scanned = append(scanned, key.(string))
+			}
+		}
+		if !slices.Equal(scanned, keys) {
+			t.Errorf("SCAN finds %d keys, want %d", len(scanned), len(keys))
+		}
+	}
+	c.set(t, map[string]string{topology.KeyMaxCommandBytes: "33MiB", "slow_request": "1h"})
+	for _, r := range kinds {
+		r.becomes("3600000000", "config", "get", "slowlog-log-slower-than")
+		r.says("use SCAN, or raise the limit with kvctl config set "+topology.KeyMaxCommandBytes, "keys", "*")
 	}
 }

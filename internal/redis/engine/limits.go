@@ -19,6 +19,8 @@ type Limits struct {
 	Time, ScriptTime time.Duration
 	// NoWorkLimit lifts Time and MaxSteps, for a program that holds up no other while it runs.
 	NoWorkLimit bool
+	// Reserve, unless it is nil, lets the reply of KEYS grow beyond Bytes. It reports whether the node has room for a reply of that size.
+	Reserve func(bytes int) bool
 }
 
 // SmallBytes and MaxSteps are the limits of a program that shares its node with many others.
@@ -40,6 +42,14 @@ func (x *execution) exceeded(what, setting string) error {
 
 func (x *execution) tooManyBytes() error {
 	return x.exceeded(fmt.Sprintf("the command, script or transaction needs more than %d MiB of memory", x.Limits.Bytes>>20), topology.KeyMaxCommandBytes)
+}
+
+// makeRoom reports whether a reply may have so many bytes, and raises the limit if the node has room for them.
+func (l *Limits) makeRoom(bytes int) bool {
+	if bytes > l.Bytes && l.Reserve != nil && l.Reserve(bytes) {
+		l.Bytes = bytes
+	}
+	return bytes <= l.Bytes
 }
 
 // checkWork is collection.Budget.Check.

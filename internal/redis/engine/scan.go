@@ -12,6 +12,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/glob"
@@ -44,19 +45,26 @@ func (c *call) scanKeys(r Range, yield func(key, value []byte) bool) {
 	}
 }
 
+// keys encodes each key when it finds it, so that millions of keys need no more memory than their reply. Their number comes first in the
+// reply but is known last, so the buffer begins with room for it.
 func keys(c *call) any {
-	var found [][]byte
-	like, size := c.args[1], 0
+	like, count := c.args[1], 0
+	found := writer{b: make([]byte, bulkBytes)}
 	c.scanKeys(Range{Prefix: glob.Literal(like)}, func(key, _ []byte) bool {
 		if glob.Matches(like, key) {
-			found, size = append(found, bytes.Clone(key)), size+len(key)+16
+			found.bytes(key)
+			count++
 		}
-		return size <= c.Limits.Bytes
+		if !c.Limits.makeRoom(len(found.b)) {
+			collection.Fail(Exceeded{Refusal(fmt.Sprintf("the node has no room for a reply of more than %d MiB of keys: use SCAN, or raise the limit with kvctl config set %s",
+				c.Limits.Bytes>>20, topology.KeyMaxCommandBytes))})
+		}
+		return true
 	})
-	if size > c.Limits.Bytes {
-		collection.Fail(Exceeded{Refusal(fmt.Sprintf("the keys have more than %d MiB together: use SCAN", c.Limits.Bytes>>20))})
-	}
-	return found
+	header := AppendArray(nil, count)
+	reply := found.b[bulkBytes-len(header):]
+	copy(reply, header)
+	return Encoded(reply)
 }
 
 func dbsize(c *call) any {
@@ -65,10 +73,12 @@ func dbsize(c *call) any {
 	return n
 }
 
-// RANDOMKEY chooses among sampledKeys keys, and one SCAN looks at up to maxScanned.
+// RANDOMKEY chooses among sampledKeys keys, and one SCAN looks at up to maxScanned. It ends earlier once it has found maxScanBytes of
+// keys, since maxScanned long keys would not fit into a reply.
 const (
-	sampledKeys = 1000
-	maxScanned  = 10_000
+	sampledKeys  = 1000
+	maxScanned   = 10_000
+	maxScanBytes = SmallBytes / 2
 )
 
 func randomkey(c *call) any {
@@ -97,13 +107,16 @@ func scan(c *call) any {
 	}
 	var found [][]byte
 	var last []byte
+	size := 0
 	c.scanKeys(Range{Prefix: glob.Literal(like), Start: c.position(cursor), Limit: count, Values: wanted != nil && c.Rule.Groups()}, func(key, value []byte) bool {
 		if last, count = key, count-1; glob.Matches(like, key) && (wanted == nil || is(wanted, c.typeOf(value).String())) {
 			found = append(found, key)
+			size += len(key)
 		}
-		return true
+		return size < maxScanBytes
 	})
-	if cursor = 0; count == 0 {
+	cursor = 0
+	if count == 0 || size >= maxScanBytes {
 		cursor = c.Cursors.add(bytes.Clone(c.stored(last)))
 	}
 	return []any{strconv.FormatUint(cursor, 10), found}
