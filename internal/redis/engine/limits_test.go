@@ -63,6 +63,7 @@ func TestLimitsOfWork(t *testing.T) {
 		{many, unlimited, "dbsize", ":4100000\r\n"},
 		{slow, large, "dbsize", "redis.max_command_time"},
 		{slow, unlimited, "dbsize", ":5000\r\n"},
+		{slow, large, "scan 12345 count 1", "*1\r\n$4\r\n\x00\x00\x00\x00\r\n"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			if got := execute(t, tc.rows, tc.limits, tc.command); !strings.Contains(got, tc.want) {

@@ -142,7 +142,7 @@ func (c *call) position(cursor uint64) []byte {
 			if cursorOf(c.stored(key)) == cursor {
 				last = c.stored(key)
 			}
-			return last == nil
+			return last == nil && c.maySearch()
 		})
 	}
 	if last == nil {
@@ -150,6 +150,10 @@ func (c *call) position(cursor uint64) []byte {
 	}
 	return append(slices.Clip(last), 0)
 }
+
+// maySearch reports whether the search for a forgotten cursor may continue. A large program gives up after half of its time, and its scan
+// begins again. Otherwise it would fail at its limit, and so would each retry with that cursor, while the partition waits.
+func (c *call) maySearch() bool { return !c.Limits.Large || c.elapsed() < c.Limits.Time/2 }
 
 // cursorOf returns a number above 0 that programs can keep in a float, as some do.
 func cursorOf(key []byte) uint64 { return xxhash.Sum64(key)>>11 | 1 }
