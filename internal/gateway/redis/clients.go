@@ -63,7 +63,7 @@ func (c *conn) showActivity(args [][]byte) {
 		size += len(word)
 	}
 	if c.queue != nil {
-		queued, queuedBytes = len(c.queue.commands), c.queue.bytes
+		queued, queuedBytes = len(c.queue.commands), c.transactionBytes
 	}
 	a.lastSeconds.Store(time.Now().Unix())
 	a.queued.Store(int32(queued))

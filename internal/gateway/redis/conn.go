@@ -48,8 +48,12 @@ type conn struct {
 	selectFailed bool
 	writes       writes
 	// queue is set between MULTI and EXEC.
-	queue   *queue
-	watches []watch
+	queue *queue
+	// watches has the keys as they were at WATCH.
+	watches map[watchedKey]engine.Row
+	// transactionBytes is the memory of the queue and the watches. transactionReserve has the part of it above maxQueuedBytes.
+	transactionBytes   int
+	transactionReserve reservation
 	// listener is set from the first subscription on.
 	listener *listener
 	// tracker is set while tracking is on. caching is set from CLIENT CACHING YES until after the next command or transaction.
@@ -66,6 +70,7 @@ type conn struct {
 func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
 	c := &conn{Server: s, transport: transport, begun: time.Now(), mailbox: tracking.NewMailbox()}
 	c.id = int64(s.cfg.Roster.Self()%(1<<20)<<32) + s.lastID.Add(1)%(1<<32) // programs keep it in a float
+	c.transactionReserve.server = s
 	c.in = input{transport: transport, accepted: accepted, stopping: s.stopping, most: c.mostBytes, ahead: readAhead{transport: transport, server: s}}
 	return c
 }
