@@ -123,7 +123,7 @@ func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r
 	if keyByKey && servesKeyByKey(err, f) {
 		r, err = c.directly(p, f)
 	}
-	if waitsForPartition(err, f) && c.withinPartition(f.Keys) {
+	if (waitsForPartition(err, f) || err == errManyValues) && c.withinPartition(f.Keys) {
 		r, err = c.atomically([]path{round}, p, f, false)
 	}
 	if err != nil {
@@ -180,12 +180,33 @@ func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint, o
 	}
 	if err == engine.ErrDeclined && slices.Contains(paths, transaction) {
 		r, receipt, err = c.optimistically(p, f)
+		if exceedsTransaction(err, f) && c.withinPartition(f.Keys) {
+			err = errNotInRound
+		}
+	}
+	if err == errNotInRound && paths[len(paths)-1] == round {
+		r, receipt, err = c.inRound(p, f)
 	}
 	receipt.Acknowledged = receipt.Needed // that is known of all keys
 	for _, key := range r.Written {
 		c.note(key, receipt, err)
 	}
 	return r, err
+}
+
+// errNotInRound is the error of a program within a partition that had to run as a transaction, and is too large for one.
+var errNotInRound = refusal("the transaction or script exceeds %d keys, %d KiB of keys, %d MiB of values, or the memory or time of a small script: nothing was written. "+
+	"The higher limits of a partition do not apply if it contains CLIENT, INFO, PUBSUB and the like, or publishes without writing: send such commands separately",
+	txn.MaxKeys, txn.MaxKeyBytes>>10, txn.MaxBytes>>20)
+
+// exceedsTransaction reports whether a transaction has failed at a limit that is higher within a partition.
+func exceedsTransaction(err error, f engine.Footprint) bool {
+	if e, ok := errors.AsType[*client.Error](err); ok {
+		field := e.Details["field"]
+		return e.Details["limit"] != "" && (field == "keys" || field == "operations")
+	}
+	_, exceeded := err.(engine.Exceeded)
+	return exceeded || (err != nil && len(f.Keys) > txn.MaxKeys)
 }
 
 // request describes a program to those who check rights.

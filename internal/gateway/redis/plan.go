@@ -43,12 +43,17 @@ func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace, level t
 	var paths []path
 	switch {
 	case !conditional || f.Any.Has(engine.Connection) || f.Any.Has(engine.Channels) && !writes: // it needs the connection, or other rights
-	case shared && (writes || !f.All.Has(engine.Direct) || f.Any.Has(engine.AllKeys) || len(f.Keys) > txn.MaxKeys): // reads of declared strings need no round
-		paths = append(paths, round)
+		paths = []path{transaction}
+	case shared && (writes || !f.All.Has(engine.Direct) || f.Any.Has(engine.AllKeys) || len(f.Keys) > txn.MaxKeys):
+		paths = []path{round, transaction}
+	case shared: // reads of declared strings need a round only if they are too large for a transaction
+		paths = []path{transaction, round}
 	case writes && len(f.Keys) == 1 && level >= topology.LevelFields:
-		paths = append(paths, round)
+		paths = []path{round, transaction}
+	default:
+		paths = []path{transaction}
 	}
-	if paths = append(paths, transaction); keyByKey { // programs that worked before there were transactions must keep working
+	if keyByKey { // programs that worked before there were transactions must keep working
 		paths = append(paths, direct)
 	}
 	return paths

@@ -58,6 +58,10 @@ func TestWatchOfManyKeys(t *testing.T) {
 						}
 					}
 				}
+				watch()
+				if reply := r.exec([]string{"exists", last}); reply != "*1\r\n:1\r\n" {
+					t.Errorf("a transaction that only reads is answered with %q", reply)
+				}
 				for _, changed := range []string{absent, last} {
 					watch()
 					other.want("+OK\r\n", "set", changed, "changed")

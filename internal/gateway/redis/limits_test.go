@@ -1,0 +1,143 @@
+package redis_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
+)
+
+// This file tests the table of limits in docs/use/redis.md. The limits that only long runs would reach are tested in package engine, and
+// that of a partition in TestAFullPartitionCanBeWorkedOff.
+
+// refusals returns how many commands the first node has refused because of a limit.
+func (c *cluster) refusals(t testing.TB, limit string) int {
+	t.Helper()
+	answer, err := http.Get("http://" + c.admins[0] + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer answer.Body.Close()
+	page, err := io.ReadAll(answer.Body)
+	found := regexp.MustCompile(`kvasir_redis_refusals_total\{[^}]*limit="` + limit + `"[^}]*\} (\d+)`).FindSubmatch(page)
+	if err != nil || found == nil {
+		t.Fatalf("the metrics have no refusals for %s: %v", limit, err)
+	}
+	n, _ := strconv.Atoi(string(found[1]))
+	return n
+}
+
+// refuses checks that the reply to some commands names a cause, and that the node counts the refusal for a limit. Several commands are
+// sent as a transaction.
+func (c *cluster) refuses(r *talk, limit, cause string, commands ...[]string) {
+	r.t.Helper()
+	before := c.refusals(r.t, limit)
+	var reply string
+	if len(commands) == 1 {
+		reply = r.do(commands[0]...)
+	} else {
+		reply = r.exec(commands...)
+	}
+	if reply[0] != '-' || !strings.Contains(reply, cause) {
+		r.t.Errorf("%.30q is answered with %.300q, want an error with %q", commands[0][:2], reply, cause)
+	} else if c.refusals(r.t, limit) != before+1 {
+		r.t.Errorf("%q is not counted for the limit %s", reply, limit)
+	}
+}
+
+// serves checks that a transaction is executed.
+func (c *talk) serves(commands ...[]string) {
+	c.t.Helper()
+	if reply := c.exec(commands...); !strings.HasPrefix(reply, fmt.Sprintf("*%d\r\n", len(commands))) || strings.Contains(reply, "\n-") {
+		c.t.Errorf("a transaction that begins with %.30q is answered with %.300q", commands[0][:2], reply)
+	}
+}
+
+// forKeys returns a command for each key.
+func forKeys(name string, keys []string, rest ...string) [][]string {
+	return topology.Convert(keys, func(key string) []string { return append([]string{name, key}, rest...) })
+}
+
+func TestLimitsOfKeysAndValues(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	key, value := strings.Repeat("k", 4<<10), strings.Repeat("v", 1<<20)
+	kinds := c.everyKind(t)
+	for _, r := range kinds {
+		r.want("+OK\r\n", "set", key, value)
+		r.want(":1048576\r\n", "strlen", key)
+		c.refuses(r, "other", "key has 4097 bytes: want 1 to 4096", []string{"set", key + "k", "v"})
+		c.refuses(r, "max_value_bytes", "max_value_bytes", []string{"set", "k", value + "v"})
+	}
+	for _, r := range []*talk{kinds["conditional"], kinds["none"]} {
+		c.refuses(r, "max_value_bytes", "max_value_bytes", []string{"append", key, "v"})
+		c.refuses(r, "max_value_bytes", "max_value_bytes", []string{"setrange", key, "1048576", "v"})
+		c.refuses(r, "max_value_bytes", "max_value_bytes", []string{"set", "a", "v"}, []string{"set", "b", value + "v"})
+		r.want(":0\r\n", "exists", "a")
+	}
+	r := kinds["none"]
+	r.want(":1\r\n", "del", key)
+	r.want(":1\r\n", "hset", key, value, value)
+	r.want(":1\r\n", "sadd", "s", value)
+	c.refuses(r, "other", "key has 4097 bytes: want 1 to 4096", []string{"sadd", key + "k", "m"})
+	for _, args := range [][]string{{"hset", "h", value + "v", "v"}, {"hset", "h", "f", value + "v"}, {"sadd", "s", value + "v"}} {
+		c.refuses(r, "max_value_bytes", "max_value_bytes", args)
+	}
+}
+
+func TestLimitOfKeysInANumberedDatabase(t *testing.T) {
+	t.Parallel()
+	c := redisServer(t, 1)
+	r, key := dial(t, c.gateways[0]), strings.Repeat("k", 4<<10-10)
+	r.want("+OK\r\n", "select", "10")
+	r.want("+OK\r\n", "set", key, "v")
+	c.refuses(r, "other", "want 1 to 4096", []string{"set", key + "k", "v"})
+}
+
+func TestLimitsOfTimeWithinAPartition(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	r := c.partitioned(t, "none")[0]
+	// The script runs for longer than a round, and longer than it may compute without calling a command.
+	r.want(":1\r\n", "eval", "local ends = redis.call('time')[1] + 4 while redis.call('time')[1] + 0 < ends do end return 1", "0")
+	c.refuses(r, topology.KeyMaxScriptTime, topology.KeyMaxScriptTime, []string{"eval", "redis.call('set', 'k', 1) while true do end", "0"})
+	c.set(t, map[string]string{topology.KeyMaxCommandTime: "1s", "slow_request": "1h"})
+	r.becomes("3600000000", "config", "get", "slowlog-log-slower-than")
+	c.refuses(r, topology.KeyMaxCommandTime, topology.KeyMaxCommandTime, []string{"eval", "while true do redis.call('incr', 'k') end", "0"})
+	r.want(":0\r\n", "exists", "k")
+}
+
+// Reads of strings first try a transaction, which is cheaper than a round. Its limits must not apply to them.
+func TestLimitsOfReadsWithinAPartition(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	r, keys, value := c.partitioned(t, "tag")[0], numbered("{p}%d", 101), strings.Repeat("v", 1<<20)
+	r.store(keys[:34], value)
+	r.serves(forKeys("strlen", keys[:5])...)
+	r.serves(forKeys("exists", numbered("{p}%04000d", 5))...)
+	for _, read := range [][]string{keys[:34], slices.Repeat(keys[:1], 34)} {
+		r.send(resp.Encode(command("mget", read)...))
+		r.wantLong(string(resp.Encode(slices.Repeat([]string{value}, 34)...)))
+	}
+	c.set(t, map[string]string{topology.KeyMaxCommandBytes: "33MiB", "slow_request": "1h"})
+	r.becomes("3600000000", "config", "get", "slowlog-log-slower-than")
+	c.refuses(r, topology.KeyMaxCommandBytes, topology.KeyMaxCommandBytes, command("mget", keys[:34]))
+	c.refuses(r, "other", "key has 4097 bytes", []string{"get", "{p}" + strings.Repeat("k", 4094)}, []string{"get", "{p}"})
+
+	// Only the node of the client can serve CLIENT, and a round does not check the right to publish.
+	small := numbered("{q}%d", 101)
+	r.serves(append(forKeys("set", small[:100], "v"), []string{"client", "id"})...)
+	c.refuses(r, "other", "send such commands separately", append(forKeys("set", small, "v"), []string{"client", "id"})...)
+	c.refuses(r, "other", "send such commands separately", append(forKeys("strlen", keys[:5]), []string{"publish", "c", "m"})...)
+}
