@@ -212,11 +212,19 @@ func (c *call) counted(reply []byte) any {
 			return engine.Encoded(nil)
 		}
 		if time.Since(began) >= roomTimeout || c.ctx.Err() != nil {
-			return engine.Errorf("TRYAGAIN too many replies wait for clients to read them: there is no room for one of %d KiB", len(reply)>>10)
+			return c.noRoomForReply(len(reply))
 		}
 	}
 	c.large = len(reply)
 	return engine.Encoded(reply)
+}
+
+func (c *call) noRoomForReply(bytes int) engine.Error {
+	if bytes <= engine.SmallBytes {
+		return c.reported(engine.Errorf("TRYAGAIN too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10))
+	}
+	return c.reported(engine.Errorf("TRYAGAIN the node has no room for a reply of %d MiB beside the replies, pipelines and transactions of its clients: "+
+		"try again, or raise the limit with kvctl config set %s", bytes>>20, topology.KeyMaxCommandBytes))
 }
 
 func (c *call) repeatable() bool {

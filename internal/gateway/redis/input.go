@@ -120,8 +120,8 @@ type input struct {
 	keep bool
 	// stopping ends when no further commands are to be read.
 	stopping context.Context
-	// most is how many bytes a command may have.
-	most func() int
+	// most is conn.mostBytes.
+	most func() (bytes int, settings string)
 	// buf[start:end] was read and not taken. Commands that were taken last are parts of buf.
 	buf        []byte
 	start, end int
@@ -204,11 +204,12 @@ func (in *input) release() {
 func (in *input) fill(ctx context.Context) error {
 	have := in.end - in.start
 	need := max(in.extent.need, have+1)
-	if need > in.most() {
-		return in.drop(fmt.Errorf("the command has %d bytes or more, and at most %d are served: see kvctl config show max_value_bytes and max_batch_bytes", need, in.most()))
+	most, settings := in.most()
+	if need > most {
+		return in.drop(fmt.Errorf("the command has %d bytes or more, and at most %d are served: split it, or raise %s with kvctl config set", need, most, settings))
 	}
 	if have == len(in.buf) && need < 2*have {
-		need = 2 * have // of many small arguments, nobody knows how many bytes are to come
+		need = min(2*have, most) // of many small arguments, nobody knows how many bytes are to come
 	}
 	if need > rpc.LargeBytes && need > in.admitted { // it waits for room before more of it is read
 		in.release()

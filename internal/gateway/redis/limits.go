@@ -17,14 +17,15 @@ import (
 // commandBytes is how much memory a command, script or transaction may take.
 func (s *Server) commandBytes() int { return s.cfg.Topology().Settings.CommandBytes(s.cfg.MemoryBytes) }
 
-// mostBytes is how many bytes a command may have. What a value or a batch may have is checked later.
-func (c *conn) mostBytes() int {
-	settings := &c.cfg.Topology().Settings
-	most := 2*max(settings.MaxValueBytes, settings.MaxBatchBytes) + rpc.LargeBytes
-	if c.locate(); c.caller != nil && c.hasCollections() {
-		return max(most, c.commandBytes()/4)
+// mostBytes returns how many bytes a command may have, and the settings that raise that. What a value or a batch may have is checked later.
+func (c *conn) mostBytes() (bytes int, settings string) {
+	s := &c.cfg.Topology().Settings
+	most := 2*max(s.MaxValueBytes, s.MaxBatchBytes) + rpc.LargeBytes
+	c.locate()
+	if c.caller != nil && c.hasCollections() && c.commandBytes()/4 > most {
+		return c.commandBytes() / 4, topology.KeyMaxCommandBytes
 	}
-	return most
+	return most, "max_value_bytes or max_batch_bytes"
 }
 
 // reserve counts bytes that a connection keeps of commands that cannot run yet, or of a long reply, or reports that the node has no room for them. All

@@ -1,6 +1,7 @@
 package redis_test
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
@@ -140,4 +142,58 @@ func TestLimitsOfReadsWithinAPartition(t *testing.T) {
 	r.serves(append(forKeys("set", small[:100], "v"), []string{"client", "id"})...)
 	c.refuses(r, "other", "send such commands separately", append(forKeys("set", small, "v"), []string{"client", "id"})...)
 	c.refuses(r, "other", "send such commands separately", append(forKeys("strlen", keys[:5]), []string{"publish", "c", "m"})...)
+}
+
+func TestLimitsOfMemoryWithinAPartition(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	const limit = topology.KeyMaxCommandBytes
+	c := startCluster(t, 1)
+	c.set(t, map[string]string{limit: "48MiB", "max_batch_bytes": "1MiB"})
+	r, value := c.partitioned(t, "none")[0], strings.Repeat("v", 1<<20)
+	push := func(mebibytes int) []string {
+		return append([]string{"rpush", "q"}, slices.Repeat([]string{value}, mebibytes)...)
+	}
+	r.want(":11\r\n", push(11)...)
+	c.refuses(r, limit, limit, push(12)) // with its name and key, that is just more than a quarter
+	c.refuses(r, limit, limit, append(push(11), slices.Repeat([]string{value[:1000]}, 1050)...))
+	r.serves(push(11), push(11), push(1))
+	c.refuses(r, limit, limit, push(11), push(11), push(3))
+	r.want(":45\r\n", push(11)...)
+	r.send(resp.Encode("lrange", "q", "0", "-1"))
+	r.wantLong(string(resp.Encode(push(45)[2:]...)))
+	r.want(":49\r\n", push(4)...)
+	c.refuses(r, limit, limit, []string{"lrange", "q", "0", "-1"})
+	r.want(fmt.Sprintf(":%d\r\n", 47<<20), "eval", "return #string.rep('x', 47 * 2^20)", "0")
+	c.refuses(r, limit, limit, []string{"eval", "return #string.rep('x', 49 * 2^20)", "0"})
+	c.refuses(r, limit, limit, []string{"eval", "for i = 1, 49 do redis.call('set', 'k'..i, ARGV[1]) end", "0", value})
+	r.want(":0\r\n", "exists", "k1")
+
+	// Each of these transactions counts 15 MiB beyond the 8 that it may always have.
+	for range 3 {
+		other := c.dialTo(t, 0, "none")
+		other.want("+OK\r\n", "multi")
+		for _, args := range [][]string{push(11), push(11), push(1)} {
+			other.want("+QUEUED\r\n", args...)
+		}
+	}
+	c.refuses(r, limit, limit, push(11), push(1))
+	c.refuses(r, limit, limit, []string{"lrange", "q", "0", "33"})
+}
+
+// A client that sends far more than the node keeps for it, and reads nothing, is disconnected. The limit is the same for all namespaces.
+func TestLimitOfUnreadPipelines(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	const limit = topology.KeyMaxCommandBytes
+	c := startCluster(t, 1)
+	c.set(t, map[string]string{limit: "16MiB"})
+	r, text := c.partitioned(t, "none")[0], strings.Repeat("x", 1000)
+	pipeline := bytes.Repeat(resp.Encode("echo", text), 15_000)
+	r.send(pipeline)
+	r.wantLong(strings.Repeat("$1000\r\n"+text+"\r\n", 15_000))
+	if err := r.Send(bytes.Repeat(pipeline, 8)); err == nil {
+		t.Error("the node keeps a pipeline of 120 MB")
+	}
+	await.Until(t, "the refusal is counted", func() bool { return c.refusals(t, limit) == 1 })
 }
