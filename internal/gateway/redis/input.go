@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"strings"
 	"time"
@@ -66,8 +67,11 @@ func (x *extent) scan(b []byte) (complete bool, _ error) {
 		if next == 0 {
 			return false, err
 		}
-		if n > maxArguments {
+		if n > math.MaxInt32 { // as in Redis
 			return false, protocolError("invalid multibulk length")
+		}
+		if n > maxArguments {
+			return false, protocolError(fmt.Sprintf("a command can have at most %d arguments: split it", maxArguments))
 		}
 		x.begun, x.at, x.left = true, next, n
 	}

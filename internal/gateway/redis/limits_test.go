@@ -197,3 +197,65 @@ func TestLimitOfUnreadPipelines(t *testing.T) {
 	}
 	await.Until(t, "the refusal is counted", func() bool { return c.refusals(t, limit) == 1 })
 }
+
+func TestLimitsAcrossPartitions(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	keys, longKeys, value := numbered("k%d", 101), numbered("%04096d", 5), strings.Repeat("v", 1<<20-10)
+	tag := c.partitioned(t, "tag")[0]
+	kinds := []*talk{c.dialTo(t, 0, "1"), tag}
+	for _, r := range kinds {
+		r.serves(forKeys("set", keys[:100], "v")...)
+		c.refuses(r, "other", "at most 100 keys", forKeys("set", keys, "v")...)
+		r.want(":100\r\n", append([]string{"eval", "return #KEYS", "100"}, keys[:100]...)...)
+		c.refuses(r, "other", "at most 100 keys", append([]string{"eval", "return #KEYS", "101"}, keys...))
+		r.serves(forKeys("set", longKeys[:4], "v")...)
+		c.refuses(r, "other", "16 KiB", forKeys("set", longKeys, "v")...)
+		r.serves(forKeys("set", keys[:4], value)...)
+		c.refuses(r, "other", "4 MiB", forKeys("set", keys[:5], value)...)
+		allocate := func(mebibytes int) []string {
+			return []string{"eval", "return #string.rep('x', ARGV[1] * 2^20)", "2", "a", "b", fmt.Sprint(mebibytes)}
+		}
+		r.want(fmt.Sprintf(":%d\r\n", 31<<20), allocate(31)...)
+		c.refuses(r, "other", "more than 32 MiB of memory", allocate(33))
+	}
+	c.refuses(kinds[0], "other", "WATCH can have at most 100 keys", command("watch", keys))
+	c.refuses(kinds[0], "max_value_bytes", "max_batch_bytes", []string{"echo", strings.Repeat("v", 40<<20)})
+	tag.fill("sadd", "small", 500)
+	tag.want("+OK\r\n", "rename", "small", "elsewhere")
+	tag.fill("sadd", "large", 5000)
+	c.refuses(tag, "other", "write 90 pages", []string{"rename", "large", "elsewhere"})
+
+	c.set(t, map[string]string{topology.KeyMaxScriptTime: "10ms"})
+	for _, r := range kinds {
+		r.becomes("10ms", "eval", "while true do end", "2", "a", "b")
+		c.refuses(r, topology.KeyMaxScriptTime, topology.KeyMaxScriptTime, []string{"eval", "while true do end", "2", "a", "b"})
+		c.refuses(r, topology.KeyMaxScriptTime, topology.KeyMaxScriptTime, []string{"eval", "while true do redis.call('get', KEYS[1]) end", "2", "a", "b"})
+	}
+}
+
+func TestLimitOfSamples(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	r := c.partitioned(t, "none")[0]
+	r.plays("sadd s m = 1", "hset h f v = 1", "zadd z 1 m = 1")
+	r.send(resp.Encode("srandmember", "s", "-1000000"))
+	r.wantLong("*1000000\r\n" + strings.Repeat("$1\r\nm\r\n", 1_000_000))
+	for name, key := range map[string]string{"srandmember": "s", "hrandfield": "h", "zrandmember": "z"} {
+		c.refuses(r, "other", "at most 1,000,000 members", []string{name, key, "-1000001"})
+	}
+}
+
+func TestLimitOfArguments(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	for words, want := range map[int]string{1 << 22: "expected '$'", 1<<22 + 1: "at most 4194304 arguments"} {
+		r := dial(t, c.gateways[0])
+		r.send(fmt.Appendf(nil, "*%d\r\nx", words))
+		if reply := r.read(); !strings.Contains(reply, want) {
+			t.Errorf("a command of %d words is answered with %q, want %q", words, reply, want)
+		}
+	}
+}

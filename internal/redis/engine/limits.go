@@ -78,5 +78,9 @@ func (x *execution) isLargeRemoval() bool {
 }
 
 func (x *execution) tooLong() error {
-	return x.exceeded(fmt.Sprintf("the command, script or transaction has not ended within %s", x.Limits.Time), topology.KeyMaxCommandTime)
+	setting := topology.KeyMaxScriptTime
+	if x.Limits.Large {
+		setting = topology.KeyMaxCommandTime
+	}
+	return Exceeded{Refusal(fmt.Sprintf("the command, script or transaction has not ended within %s: nothing was written; raise the limit with kvctl config set %s", x.Limits.Time, setting))}
 }

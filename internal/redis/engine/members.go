@@ -126,7 +126,10 @@ func sample(c *call) any {
 	count, w := negatable(c.args[2]), words(c.args[3:])
 	withValues := c.Name[0] == 'h' && w.has("withvalues", 0) || c.Name[0] == 'z' && w.has("withscores", 0)
 	require(len(w) == 0, ErrSyntax)
-	require(count >= -maxSample && (!withValues || count <= math.MaxInt/2), "ERR value is out of range")
+	require(!withValues || (count >= -math.MaxInt/2 && count <= math.MaxInt/2), "ERR value is out of range")
+	if count < -maxSample {
+		collection.Fail(Refusal("a random sample with repetitions can have at most 1,000,000 members: ask for fewer at once"))
+	}
 	return c.listing(draw(c.table(c.args[1]), count), withValues)
 }
 
