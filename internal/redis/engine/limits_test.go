@@ -3,6 +3,7 @@ package engine_test
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -52,6 +53,10 @@ func TestLimitsOfWork(t *testing.T) {
 	small, large := engine.Limits{Time: 2 * time.Second}, engine.Limits{Time: time.Minute, Large: true}
 	unlimited := engine.Limits{Time: 2 * time.Second, NoWorkLimit: true}
 	many, slow := countedRows{count: 4_100_000}, countedRows{count: 5000, delay: time.Second}
+	keys := ""
+	for i := range 5000 {
+		keys += fmt.Sprint(" k", i)
+	}
 	for _, tc := range []struct {
 		rows          countedRows
 		limits        engine.Limits
@@ -62,6 +67,9 @@ func TestLimitsOfWork(t *testing.T) {
 		{many, large, "dbsize", ":4100000\r\n"},
 		{many, unlimited, "dbsize", ":4100000\r\n"},
 		{slow, large, "dbsize", "redis.max_command_time"},
+		{slow, large, "exists" + keys, "redis.max_command_time"},
+		{slow, large, "del" + keys, ":5000\r\n"},
+		{slow, large, "unlink" + keys, ":5000\r\n"},
 		{slow, unlimited, "dbsize", ":5000\r\n"},
 		{slow, large, "scan 12345 count 1", "*1\r\n$4\r\n\x00\x00\x00\x00\r\n"},
 	} {

@@ -107,7 +107,7 @@ func addStrings() {
 	add("object", -2, second, Plain, object).subcommands = map[string]int{"encoding": 3, "refcount": 3, "idletime": 3, "freq": 3}
 	add("exists touch", -2, rest, reads|KeyByKey, exists)
 	add("type", 2, one, reads, typeOf)
-	add("del unlink", -2, rest, changes|Plain|KeyByKey, del)
+	add("del unlink", -2, rest, changes|Frees|Plain|KeyByKey, del)
 	add("rename renamenx", 3, two, Writes, rename)
 	add("copy", -3, two, Writes, copyKey)
 	add("dump", 2, one, 0, dump)
