@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -81,6 +82,8 @@ func testLock(t *testing.T, f *clitest.Cluster) {
 	if left := f.Values("accounts"); len(left) != 0 {
 		t.Errorf("the lock is still held: %q", left)
 	}
+	onTerminal := func(a *cli.App) { a.Terminal, a.ErrTerminal = true, true }
+	f.RunWith(onTerminal, "lock", "report", "-n", "accounts", "--", "sh", "-c", `printf '\033[1m'; printf '\033[2m' >&2`).Want(t, 0, "\x1b[1m", "\x1b[2m")
 	f.Run("put", "report", "somebody", "-n", "accounts", "--ttl", "1h").Want(t, 0)
 	f.Run("lock", "report", "-n", "accounts", "--wait", "0s", "--", "true").Want(t, terminal.ExitConflict, "held by \"somebody\" until")
 	f.Run("lock", "report", "-n", "accounts", "--wait", "100ms", "--", "true").Want(t, terminal.ExitConflict, "waiting: the lock \"report\" is held", "while somebody else held the lock")

@@ -99,7 +99,7 @@ func runLocked(term *terminal.Terminal, lock *client.Lock, command []string) err
 	run, end := context.WithCancel(context.Background()) // the lock is kept until the command has ended, whatever interrupts kvctl
 	defer end()
 	child := exec.Command(command[0], command[1:]...)
-	child.Stdin, child.Stdout, child.Stderr = term.Stdin, term.Stdout, term.Stderr
+	child.Stdin, child.Stdout, child.Stderr = term.Stdin, terminal.Unescaped(term.Stdout), terminal.Unescaped(term.Stderr)
 	child.Env = append(os.Environ(), "KVASIR_LOCK_TOKEN="+strconv.FormatUint(lock.Token(), 10))
 	signals := make(chan os.Signal, 4)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)

@@ -68,7 +68,7 @@ func (p *Progress) run() {
 		case line := <-p.lines:
 			p.write(line)
 		case <-tick:
-			fmt.Fprint(p.out, ClearLine, p.status(time.Since(p.Start)))
+			fmt.Fprint(Unescaped(p.out), ClearLine, p.status(time.Since(p.Start)))
 		case <-p.stop:
 			for len(p.lines) > 0 {
 				p.write(<-p.lines)
@@ -82,7 +82,7 @@ func (p *Progress) run() {
 // write replaces the bar with a line.
 func (p *Progress) write(line string) {
 	if p.bar {
-		fmt.Fprint(p.out, ClearLine)
+		fmt.Fprint(Unescaped(p.out), ClearLine)
 	}
 	if line != "" {
 		fmt.Fprintln(p.out, line)

@@ -45,7 +45,7 @@ func (t *Terminal) OpenScreen(ctx context.Context) (context.Context, *Screen) {
 			go s.readKeys() // ends with the process, because reading a terminal cannot be interrupted
 		}
 	}
-	fmt.Fprint(t.Stdout, OtherScreen)
+	fmt.Fprint(Unescaped(t.Stdout), OtherScreen)
 	return ctx, s
 }
 
@@ -66,18 +66,18 @@ func (s *Screen) readKeys() {
 // Close leaves the terminal as it was.
 func (s *Screen) Close() {
 	s.quit()
-	fmt.Fprint(s.term.Stdout, NormalScreen)
+	fmt.Fprint(Unescaped(s.term.Stdout), NormalScreen)
 	s.restore()
 }
 
 // Show replaces the content of the screen with as much of a page as fits.
 func (s *Screen) Show(page []byte) error {
 	columns, rows := s.term.Size()
-	lines := strings.Split(strings.TrimRight(string(page), "\n"), "\n")
+	lines := strings.Split(strings.TrimRight(escape(string(page)), "\n"), "\n")
 	if rows > 1 && len(lines) > rows {
 		lines = append(lines[:rows-1], fmt.Sprintf("... %d more lines", len(lines)-rows+1))
 	}
 	lines = display.Convert(lines, func(line string) string { return display.Fitted(line, columns) })
-	_, err := fmt.Fprint(s.term.Stdout, Home+strings.Join(lines, "\r\n")) // the terminal itself does not return to the first column now
+	_, err := fmt.Fprint(Unescaped(s.term.Stdout), Home+strings.Join(lines, "\r\n")) // the terminal itself does not return to the first column now
 	return WriteError(err)
 }

@@ -190,7 +190,7 @@ func (t *Terminal) Follow(ctx context.Context, every time.Duration, said time.Ti
 func (t *Terminal) ShowProgress(line string) {
 	if t.StderrIsTerminal {
 		columns, _ := t.Size()
-		fmt.Fprint(t.Stderr, ClearLine, display.Fitted(line, columns-1)) // a full line would begin the next one
+		fmt.Fprint(Unescaped(t.Stderr), ClearLine, display.Fitted(escape(line), columns-1)) // a full line would begin the next one
 	}
 }
 

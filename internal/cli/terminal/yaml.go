@@ -55,6 +55,9 @@ func yamlNode(dec *json.Decoder) (*yaml.Node, error) {
 	case string:
 		n := &yaml.Node{}
 		n.SetString(t)
+		if strings.ContainsFunc(t, isControl) { // a terminal gets escapes, which YAML reads only within double quotes
+			n.Style = yaml.DoubleQuotedStyle
+		}
 		return n, nil
 	case json.Number:
 		if strings.ContainsAny(t.String(), ".eE") {
