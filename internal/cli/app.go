@@ -93,6 +93,7 @@ func (a *App) terminal() *terminal.Terminal {
 	if term.Size == nil {
 		term.Size = func() (int, int) { return 0, 0 }
 	}
+	term.EscapeControls()
 	return term
 }
 
@@ -128,8 +129,8 @@ conflict, 6 not allowed. Data goes to stdout, everything else to stderr.`,
 		SilenceUsage:  true,
 	}
 	root.SetIn(a.Stdin)
-	root.SetOut(a.Stdout)
-	root.SetErr(a.Stderr)
+	root.SetOut(term.Stdout)
+	root.SetErr(term.Stderr)
 	showVersion := root.Flags().BoolP("version", "v", false, "show the version of kvctl")
 	root.Args = cobra.ArbitraryArgs
 	root.RunE = func(cmd *cobra.Command, args []string) error {

@@ -66,7 +66,7 @@ func watchStatus(ctx context.Context, term *terminal.Terminal, cluster *connect.
 		}
 		var page bytes.Buffer
 		if term.StdoutIsTerminal {
-			page.WriteString(terminal.Home)
+			fmt.Fprint(terminal.Unescaped(term.Stdout), terminal.Home) // if this fails, so does the write of the page
 		}
 		if err != nil {
 			fmt.Fprintln(&page, err)
