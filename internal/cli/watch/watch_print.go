@@ -3,9 +3,7 @@ package watch
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"time"
-	"unicode"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
@@ -80,31 +78,10 @@ func (p *changePrinter) print(c client.Change) error {
 	default:
 		line.WriteString(p.text(c) + "\n")
 	}
-	out := line.Bytes()
-	if p.term.Format == terminal.OutputJSON {
-		out = escapeControls(out)
-	}
 	if err == nil {
-		_, err = p.term.Stdout.Write(out)
+		_, err = p.term.Stdout.Write(line.Bytes())
 	}
 	return terminal.WriteError(err)
-}
-
-// escapeControls escapes the characters that JSON allows in a string although a terminal acts on them.
-func escapeControls(doc []byte) []byte {
-	acts := func(r rune) bool { return r >= 0x7f && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r)) }
-	if !bytes.ContainsFunc(doc, acts) {
-		return doc
-	}
-	var out bytes.Buffer
-	for _, r := range string(doc) {
-		if acts(r) {
-			fmt.Fprintf(&out, `\u%04x`, r)
-		} else {
-			out.WriteRune(r)
-		}
-	}
-	return out.Bytes()
 }
 
 func (p *changePrinter) text(c client.Change) string {

@@ -59,7 +59,7 @@ func testWatch(t *testing.T, f *clitest.Cluster) {
 	want(prefix(), `put  "user/\x1b[2J"  "\u009b1m\u202e"  (expires )|del  user/3`)
 	unfinished().Want(t, 1, "interrupted before the time of --until")
 
-	f.Run("watch", "--prefix", "user/", "--from", "20s", "--until", "now", "-o", "json").
+	f.RunWith(func(a *cli.App) { a.Terminal = true }, "watch", "--prefix", "user/", "--from", "20s", "--until", "now", "-o", "json").
 		Want(t, 0, `{"kind":"put","at":"`, `"key":"user/\u001b[2J","value":"\u009b1m\u202e"`, `"expires_at":"`, `{"kind":"del"`)
 	f.Run("watch", "--from", "30m", "--no-list").Want(t, 1, "--no-list")
 
