@@ -26,8 +26,9 @@ func Get(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get KEY...",
 		Short: "Read the value of a key, or of several",
-		Long: `Reads the value of a key and writes it to stdout unchanged. Only on a terminal a newline follows.
-With --trace, the timeline goes to stderr. The exit code is 3 if the key has no value.
+		Long: `Reads the value of a key and writes it to stdout unchanged. On a terminal, control characters are
+escaped, and a newline follows. With --trace, the timeline goes to stderr. The exit code is 3 if the
+key has no value.
 
 With several keys, each record has a line with its key, a tab and its value, as in kvctl scan.
 Of a single key with a collection of Redis, each member has a line.
