@@ -259,3 +259,18 @@ func TestLimitOfArguments(t *testing.T) {
 		}
 	}
 }
+
+func TestLimitsWithTheLargestValues(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.set(t, map[string]string{"max_value_bytes": "16MiB"})
+	kinds, value := c.everyKind(t), strings.Repeat("v", 16<<20)
+	for _, r := range kinds {
+		r.want("+OK\r\n", "set", "k", value)
+		c.refuses(r, "other", "no cluster stores values above 16MiB", []string{"set", "k", value + "v"})
+	}
+	r := kinds["tag"]
+	r.want(fmt.Sprintf(":%d\r\n", 47<<20), "eval", "return #string.rep('x', 47 * 2^20)", "2", "a", "b")
+	c.refuses(r, "other", "more than 48 MiB of memory", []string{"eval", "return #string.rep('x', 49 * 2^20)", "2", "a", "b"})
+}
