@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"strings"
 	"time"
@@ -66,8 +67,11 @@ func (x *extent) scan(b []byte) (complete bool, _ error) {
 		if next == 0 {
 			return false, err
 		}
-		if n > maxArguments {
+		if n > math.MaxInt32 { // as in Redis
 			return false, protocolError("invalid multibulk length")
+		}
+		if n > maxArguments {
+			return false, protocolError(fmt.Sprintf("a command can have at most %d arguments: split it", maxArguments))
 		}
 		x.begun, x.at, x.left = true, next, n
 	}
@@ -120,8 +124,8 @@ type input struct {
 	keep bool
 	// stopping ends when no further commands are to be read.
 	stopping context.Context
-	// most is how many bytes a command may have.
-	most func() int
+	// most is conn.mostBytes.
+	most func() (bytes int, settings string)
 	// buf[start:end] was read and not taken. Commands that were taken last are parts of buf.
 	buf        []byte
 	start, end int
@@ -204,11 +208,12 @@ func (in *input) release() {
 func (in *input) fill(ctx context.Context) error {
 	have := in.end - in.start
 	need := max(in.extent.need, have+1)
-	if need > in.most() {
-		return in.drop(fmt.Errorf("the command has %d bytes or more, and at most %d are served: see kvctl config show max_value_bytes and max_batch_bytes", need, in.most()))
+	most, settings := in.most()
+	if need > most {
+		return in.drop(fmt.Errorf("the command has %d bytes or more, and at most %d are served: split it, or raise %s with kvctl config set", need, most, settings))
 	}
 	if have == len(in.buf) && need < 2*have {
-		need = 2 * have // of many small arguments, nobody knows how many bytes are to come
+		need = min(2*have, most) // of many small arguments, nobody knows how many bytes are to come
 	}
 	if need > rpc.LargeBytes && need > in.admitted { // it waits for room before more of it is read
 		in.release()

@@ -17,14 +17,15 @@ import (
 // commandBytes is how much memory a command, script or transaction may take.
 func (s *Server) commandBytes() int { return s.cfg.Topology().Settings.CommandBytes(s.cfg.MemoryBytes) }
 
-// mostBytes is how many bytes a command may have. What a value or a batch may have is checked later.
-func (c *conn) mostBytes() int {
-	settings := &c.cfg.Topology().Settings
-	most := 2*max(settings.MaxValueBytes, settings.MaxBatchBytes) + rpc.LargeBytes
-	if c.locate(); c.caller != nil && c.hasCollections() {
-		return max(most, c.commandBytes()/4)
+// mostBytes returns how many bytes a command may have, and the settings that raise that. What a value or a batch may have is checked later.
+func (c *conn) mostBytes() (bytes int, settings string) {
+	s := &c.cfg.Topology().Settings
+	most := 2*max(s.MaxValueBytes, s.MaxBatchBytes) + rpc.LargeBytes
+	c.locate()
+	if c.caller != nil && c.hasCollections() && c.commandBytes()/4 > most {
+		return c.commandBytes() / 4, topology.KeyMaxCommandBytes
 	}
-	return most
+	return most, "max_value_bytes or max_batch_bytes"
 }
 
 // reserve counts bytes that a connection keeps of commands that cannot run yet, or of a long reply, or reports that the node has no room for them. All
@@ -38,6 +39,23 @@ func (s *Server) reserve(bytes int) bool {
 }
 
 func (s *Server) release(bytes int) { s.reserved.Add(-int64(bytes)) }
+
+// reservation is memory that Server.reserve has counted, for something that grows.
+type reservation struct {
+	server *Server
+	bytes  int
+}
+
+// resize reports whether the node has room for a new size. Shrinking always succeeds.
+func (r *reservation) resize(bytes int) bool {
+	if bytes < r.bytes {
+		r.server.release(r.bytes - bytes)
+	} else if bytes > r.bytes && !r.server.reserve(bytes-r.bytes) {
+		return false
+	}
+	r.bytes = bytes
+	return true
+}
 
 // admitReply is rpc.GatewayConn.Reply, and endReply must follow it. The reply of a large command would never fit into what all others
 // share, so it counts with reserve.

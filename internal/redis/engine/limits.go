@@ -17,6 +17,10 @@ type Limits struct {
 	Large bool
 	// Time is for the whole program, unless that is one command which only removes. ScriptTime is for a script between two commands.
 	Time, ScriptTime time.Duration
+	// NoWorkLimit lifts Time and MaxSteps, for a program that holds up no other while it runs.
+	NoWorkLimit bool
+	// Reserve, unless it is nil, lets the reply of KEYS grow beyond Bytes. It reports whether the node has room for a reply of that size.
+	Reserve func(bytes int) bool
 }
 
 // SmallBytes and MaxSteps are the limits of a program that shares its node with many others.
@@ -40,20 +44,43 @@ func (x *execution) tooManyBytes() error {
 	return x.exceeded(fmt.Sprintf("the command, script or transaction needs more than %d MiB of memory", x.Limits.Bytes>>20), topology.KeyMaxCommandBytes)
 }
 
+// makeRoom reports whether a reply may have so many bytes, and raises the limit if the node has room for them.
+func (l *Limits) makeRoom(bytes int) bool {
+	if bytes > l.Bytes && l.Reserve != nil && l.Reserve(bytes) {
+		l.Bytes = bytes
+	}
+	return bytes <= l.Bytes
+}
+
 // checkWork is collection.Budget.Check.
 func (x *execution) checkWork() error {
-	if x.began.IsZero() { // most programs end before their first check
-		x.began = time.Now()
-	}
-	switch commands := x.program.Commands; {
+	switch elapsed := x.elapsed(); {
+	case x.Limits.NoWorkLimit:
 	case !x.Limits.Large && x.budget.Steps > MaxSteps:
 		return x.exceeded("a command, script or transaction can visit 4,000,000 members and pages", "")
-	case time.Since(x.began) > x.Limits.Time && !(x.Limits.Large && len(commands) == 1 && Find(commands[0]).Has(Frees)), errors.Is(x.ctx.Err(), context.DeadlineExceeded):
+	case elapsed > x.Limits.Time && !x.isLargeRemoval(), errors.Is(x.ctx.Err(), context.DeadlineExceeded):
 		return x.tooLong()
 	}
 	return x.ctx.Err()
 }
 
+// elapsed returns the time since its first call. Most programs end before that, and never read the clock.
+func (x *execution) elapsed() time.Duration {
+	if x.began.IsZero() {
+		x.began = time.Now()
+	}
+	return time.Since(x.began)
+}
+
+func (x *execution) isLargeRemoval() bool {
+	commands := x.program.Commands
+	return x.Limits.Large && len(commands) == 1 && Find(commands[0]).Has(Frees)
+}
+
 func (x *execution) tooLong() error {
-	return x.exceeded(fmt.Sprintf("the command, script or transaction has not ended within %s", x.Limits.Time), topology.KeyMaxCommandTime)
+	setting := topology.KeyMaxScriptTime
+	if x.Limits.Large {
+		setting = topology.KeyMaxCommandTime
+	}
+	return Exceeded{Refusal(fmt.Sprintf("the command, script or transaction has not ended within %s: nothing was written; raise the limit with kvctl config set %s", x.Limits.Time, setting))}
 }
