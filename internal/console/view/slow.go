@@ -131,7 +131,7 @@ func (g slowGroup) explain(t *topology.Topology) string {
 	case slowlog.Eviction:
 		return fmt.Sprintf("namespace %s is written faster than it evicts: write less, or use kvctl namespace set %s --max-bytes SIZE", name, parse.ShellWord(name))
 	case slowlog.Cutover:
-		return fmt.Sprintf("requests of namespace %s were held while it was converted or switched: see kvctl events", name)
+		return fmt.Sprintf("requests of namespace %s were held or delayed while it was converted or switched: see kvctl events", name)
 	case slowlog.Disk:
 		return fmt.Sprintf("writes wait for the disk of %s, which is slow or gets more than it can compact: see kvctl node status %[1]s", node)
 	case slowlog.Replica:
