@@ -67,8 +67,8 @@ func (j *job) fillAndSwitch(ctx context.Context) (err error) {
 	}
 	defer func() { err = c.close(err) }()
 	j.waitFor("")
-	behind := make(chan struct{}, 1)
-	c.running.Go(func() { c.throttle(behind) })
+	overruns := make(chan struct{}, 1)
+	c.running.Go(func() { c.throttle(overruns) })
 	for to := (&converted{copier: c}); ; {
 		if err := c.awaitMoment(ctx, 0); err != nil {
 			return err
@@ -82,7 +82,7 @@ func (j *job) fillAndSwitch(ctx context.Context) (err error) {
 		if overrun || (errors.Is(err, errBehind) && j.known().lag() <= toleratedLag) {
 			j.overruns++
 			select {
-			case behind <- struct{}{}:
+			case overruns <- struct{}{}:
 			default:
 			}
 		}

@@ -78,6 +78,8 @@ type job struct {
 	failures int
 	// overruns counts the attempts of a conversion to switch that have run out of time.
 	overruns int
+	// governor belongs to the goroutine of copier.throttle.
+	governor governor
 	// settled is set once all replicas of a namespace that is not conditional were compared, and settleToken says how far that is.
 	settled     bool
 	settleToken []byte

@@ -14,35 +14,35 @@ import (
 // throttleInterval is how often the governor decides, and the nodes get its rate. They forget a rate after some seconds.
 const throttleInterval = time.Second
 
-// throttle runs a governor until the copier's stream ends. behind gets a value after each attempt to switch for which the copier was too slow.
-func (c *copier) throttle(behind <-chan struct{}) {
-	conns := c.newNodeConns()
+// throttle runs the job's governor until the copier's stream ends. overrun gets a value after each attempt to switch that has run out of time.
+func (c *copier) throttle(overrun <-chan struct{}) {
+	conns, counts, g := c.newNodeConns(), map[uint64]uint64{}, &c.governor
 	defer conns.close()
 	defer c.note(func(s *status) { s.writeRate = 0 })
-	var g governor
-	for sleep(c.ctx, throttleInterval) && !mutant.On("writes-outrun-the-copier") {
+	g.from = copierSample{} // the time between two copiers says nothing of their speed
+	for !mutant.On("writes-outrun-the-copier") {
+		written := c.sendRate(conns, uint64(g.rate), counts)
 		known := c.known()
-		s := copierSample{at: time.Now(), lag: known.lag(), stalled: known.copier.GetStalled() != ""}
-		failed := len(behind) > 0
-		if g.rate > 0 || s.lag > toleratedLag || failed {
-			s.written = c.sendRate(conns, uint64(g.rate))
-		}
-		if failed {
-			<-behind
-			g.lower(s, 0.5)
-		} else {
-			g.observe(s)
+		g.observe(copierSample{at: time.Now(), lag: known.lag(), stalled: known.copier.GetStalled() != "", written: written})
+		select {
+		case <-overrun:
+			g.halve(time.Now())
+		default:
 		}
 		c.note(func(s *status) { s.writeRate = uint64(g.rate) })
+		if !sleep(c.ctx, throttleInterval) {
+			return
+		}
 	}
 }
 
-// sendRate gives the healthy nodes a rate, and returns the rate of writes at the busiest one. A node that fails is asked again next time.
-func (c *copier) sendRate(conns nodeConns, rate uint64) float64 {
+// sendRate gives the healthy nodes a rate, and returns how much the busiest one has written since the last call. counts has what each node
+// has said then. A node that fails is asked again next time.
+func (c *copier) sendRate(conns nodeConns, rate uint64, counts map[uint64]uint64) (most float64) {
 	ctx, cancel := context.WithTimeout(c.ctx, throttleInterval)
 	defer cancel()
 	nodes := slices.DeleteFunc(c.cfg.Running(c.cfg.State().Topology), func(n *topology.Node) bool { return !c.cfg.Healthy(n.Incarnation) })
-	written := make([]float64, len(nodes)+1)
+	answers := make([]*adminv1.ThrottleResponse, len(nodes))
 	var asking sync.WaitGroup
 	for i, n := range nodes {
 		conn, err := conns.to(n)
@@ -50,10 +50,18 @@ func (c *copier) sendRate(conns nodeConns, rate uint64) float64 {
 			continue
 		}
 		asking.Go(func() {
-			r, _ := adminv1.NewCopierServiceClient(conn).Throttle(ctx, &adminv1.ThrottleRequest{NamespaceId: c.namespace, Rate: rate})
-			written[i] = r.GetWritten()
+			answers[i], _ = adminv1.NewCopierServiceClient(conn).Throttle(ctx, &adminv1.ThrottleRequest{NamespaceId: c.namespace, Rate: rate})
 		})
 	}
 	asking.Wait()
-	return slices.Max(written)
+	for i, n := range nodes {
+		if answers[i] == nil {
+			continue
+		}
+		if before, known := counts[n.Incarnation]; known {
+			most = max(most, float64(answers[i].GetWritten())-float64(before)) // a restart sets the count back
+		}
+		counts[n.Incarnation] = answers[i].GetWritten()
+	}
+	return most
 }

@@ -225,7 +225,7 @@ func (c *copier) advance(change func(*topologyv1.Checkpoint)) {
 	change(c.at)
 }
 
-// reached reports the checkpoint. age is that of its watermark, or 0 if that is the same as before.
+// reached reports the checkpoint. age is that of the last change or watermark, or 0 if that is the same as before.
 func (c *copier) reached(age time.Duration) {
 	c.report(func(p *adminv1.RunCopierResponse) {
 		if p.Checkpoint, p.Moment = c.at, c.moment(); age != 0 {

@@ -179,9 +179,15 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 		s.records = slices.DeleteFunc(s.records, c.leftToScan)
 		err = c.spread(ctx, s)
 	}
-	w := s.watermark
-	if err != nil || w == nil {
+	if err != nil {
 		return err
+	}
+	w := s.watermark
+	if w == nil {
+		if c.route == nil { // watermarks are rare in a backlog, and the governor of a conversion has to see its speed soon
+			c.reached(time.Duration(max(c.Clock.Now()-hlc.Timestamp(s.last).Millis(), 1)) * time.Millisecond)
+		}
+		return nil
 	}
 	before := c.at.GetWatermark()
 	c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = w.Token, max(at.Watermark, w.Timestamp) })

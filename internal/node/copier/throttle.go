@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
+	"github.com/kvasirdb/kvasir/internal/node/usage"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -13,12 +14,8 @@ const throttleLease = 5 * time.Second
 
 // Throttle implements adminv1.CopierServiceServer.
 func (s *Service) Throttle(_ context.Context, r *adminv1.ThrottleRequest) (*adminv1.ThrottleResponse, error) {
-	s.Usage.Of(r.GetNamespaceId()).Throttle.Set(r.GetRate(), throttleLease)
-	for _, use := range s.Usage.Recent() {
-		if use.GetNamespaceId() == r.GetNamespaceId() {
-			cost := fairshare.Cost(int(use.GetPutsPerSecond()), int(use.GetWrittenBytesPerSecond()))
-			return &adminv1.ThrottleResponse{Written: float64(cost)}, nil
-		}
-	}
-	return &adminv1.ThrottleResponse{}, nil
+	account := s.Usage.Of(r.GetNamespaceId())
+	account.Throttle.Set(r.GetRate(), throttleLease)
+	written := fairshare.Cost(int(account.Count(usage.Puts)), int(account.Count(usage.WrittenBytes)))
+	return &adminv1.ThrottleResponse{Written: uint64(written)}, nil
 }

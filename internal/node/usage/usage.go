@@ -68,6 +68,9 @@ func (a *Account) Add(c Counter, n int64) {
 	}
 }
 
+// Count returns a counter.
+func (a *Account) Count(c Counter) int64 { return a.counts[c].Load() }
+
 func (a *Account) read() (now counts) {
 	for c := range counters {
 		now[c] = a.counts[c].Load()

@@ -170,7 +170,7 @@ type RunCopierResponse struct {
 	Checkpoint *v1.Checkpoint         `protobuf:"bytes,1,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	// The latest moment of the source that the target has, or that its redo log leads to; or 0.
 	Moment uint64 `protobuf:"fixed64,2,opt,name=moment,proto3" json:"moment,omitempty"`
-	// How old the last watermark is.
+	// How old the last watermark is, or in a conversion the last change that was applied.
 	LagMs uint64 `protobuf:"varint,3,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
 	// The copier has stopped at the moment. For a promotion, floor is above the source's clock.
 	Stopped bool   `protobuf:"varint,4,opt,name=stopped,proto3" json:"stopped,omitempty"`
@@ -414,8 +414,8 @@ func (x *ThrottleRequest) GetRate() uint64 {
 
 type ThrottleResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The rate of the last seconds, counted in the same way.
-	Written       float64 `protobuf:"fixed64,1,opt,name=written,proto3" json:"written,omitempty"`
+	// How much the node has written since it started, counted in the same way.
+	Written       uint64 `protobuf:"varint,1,opt,name=written,proto3" json:"written,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -450,7 +450,7 @@ func (*ThrottleResponse) Descriptor() ([]byte, []int) {
 	return file_kvasir_admin_v1_cutover_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *ThrottleResponse) GetWritten() float64 {
+func (x *ThrottleResponse) GetWritten() uint64 {
 	if x != nil {
 		return x.Written
 	}
@@ -1214,7 +1214,7 @@ const file_kvasir_admin_v1_cutover_proto_rawDesc = "" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x12\n" +
 	"\x04rate\x18\x02 \x01(\x04R\x04rate\",\n" +
 	"\x10ThrottleResponse\x12\x18\n" +
-	"\awritten\x18\x01 \x01(\x01R\awritten\"\xbb\x01\n" +
+	"\awritten\x18\x01 \x01(\x04R\awritten\"\xbb\x01\n" +
 	"\x17ConvertNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vconditional\x18\x02 \x01(\bR\vconditional\x12\x1c\n" +
