@@ -70,8 +70,25 @@ func TestData(t *testing.T) {
 				for _, difference := range rowsLost(t, read(t, release, "backup.txt"), c.export("restored")) {
 					t.Errorf("the backup, %s", difference)
 				}
+				c.restoresOthers(release, backups)
 			}
 		})
+	}
+}
+
+// restoresOthers restores the further namespaces of a release's backup, and fails unless they have the expected records.
+func (c *cluster) restoresOthers(release, backups string) {
+	c.t.Helper()
+	expected, err := fs.Glob(os.DirFS(release), "*.restored")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	for _, name := range expected {
+		namespace := strings.TrimSuffix(name, ".restored")
+		c.kvctl("backup", "restore", backups, "-n", namespace, "--as", name)
+		for _, difference := range rowsLost(c.t, read(c.t, release, name), c.export(name)) {
+			c.t.Errorf("namespace %s of the backup, %s", namespace, difference)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,9 @@ import (
 // change its address, so these ports have to be free wherever the tests run: no other test takes
 // them (see package loopback), and the system gives them to nobody by itself.
 const recordPort = "30400"
+
+// measuredSize matches the size of a namespace in a document. It is not recorded, because it changes when a store is compacted.
+var measuredSize = regexp.MustCompile(`,\s*"size_bytes": \d+`)
 
 // TestRecord writes what the commit that is checked out offers and stores.
 func TestRecord(t *testing.T) {
@@ -48,7 +52,7 @@ func TestRecord(t *testing.T) {
 		write(n+".jsonl", c.export(n))
 	}
 	for name, args := range documents {
-		write(name, c.kvctl(args...))
+		write(name, measuredSize.ReplaceAllString(c.kvctl(args...), ""))
 	}
 	write("backup.txt", c.kvctl("backup", "restore", backups, "-n", "accounts", "--file", "-"))
 	write("hints.json", c.kvctl("hints", "ls", "-o", "json"))

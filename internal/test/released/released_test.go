@@ -8,11 +8,12 @@
 //   - kvnode.yaml and kvorch.yaml have every setting of a process with its default.
 //   - data.tar.gz or .xz is a cluster as `kvctl dev` left it. NAMESPACE.jsonl is what export gives of
 //     each namespace, config.json, namespaces.json and users.json what kvctl says of the settings.
-//   - backup.tar.gz is a backup of namespace accounts, backup.txt what it has.
+//   - backup.tar.gz is a backup of namespace accounts, backup.txt what it has. NAMESPACE.restored is
+//     what export gives of a further namespace of the backup, once that is restored.
 //
 // A directory whose name continues after the commit has a second cluster of that release. That of 019388e has feeds, transactions,
 // keys with braces, and in watch-position the resume token of a watch. That of dae2509 has each partition rule, and collections of
-// all types with many pages.
+// all types with many pages. That of 38ca4c4 has copysets, converted namespaces, a cache, limits and a read-only namespace.
 //
 // To add a release, check out its commit and run
 //

@@ -40,13 +40,7 @@ var lists = map[string]func(*testing.T) []string{
 
 // changed has the lines of releases that are no longer true on purpose, and why nobody is
 // harmed.
-var changed = map[string]string{
-	`kvctl ring plan --strategy string "even"`:  defaultStrategy,
-	`kvctl ring apply --strategy string "even"`: defaultStrategy,
-}
-
-const defaultStrategy = "with --add or --remove the default is copysets, which is as even as the setting placement asks; " +
-	"--strategy even, or the setting copysets off, gives the plans of earlier releases"
+var changed = map[string]string{}
 
 // Nothing that a release offered is gone or different.
 func TestLists(t *testing.T) {
