@@ -28,7 +28,7 @@ func (f *fakeControl) CreateNamespace(ctx context.Context, _ *adminv1.CreateName
 	return nil, f.fail(ctx)
 }
 
-func (f *fakeControl) HoldBack(ctx context.Context, _ *adminv1.HoldBackRequest) (*adminv1.HoldBackResponse, error) {
+func (f *fakeControl) GrantLease(ctx context.Context, _ *adminv1.GrantLeaseRequest) (*adminv1.GrantLeaseResponse, error) {
 	return nil, f.fail(ctx)
 }
 
@@ -86,7 +86,7 @@ func TestUnansweredChange(t *testing.T) {
 			// Nobody listens at the first address, so nothing is ever sent there.
 			leader := leaderAt(gone.Addr().String(), first.serve(t), second.serve(t))
 			if tc.again {
-				_, err = leader.HoldBack(t.Context(), &adminv1.HoldBackRequest{})
+				_, err = leader.GrantLease(t.Context(), &adminv1.GrantLeaseRequest{})
 			} else {
 				_, err = leader.CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{})
 			}
@@ -108,7 +108,7 @@ func TestSilentOrchestrators(t *testing.T) {
 	answers := &fakeControl{err: kverror.Errorf(codes.AlreadyExists, "NAMESPACE_EXISTS", "x")}
 	began := time.Now()
 	leader := leaderAt(silent.Addr().String(), silent.Addr().String(), silent.Addr().String(), answers.serve(t))
-	_, err = leader.HoldBack(t.Context(), &adminv1.HoldBackRequest{})
+	_, err = leader.GrantLease(t.Context(), &adminv1.GrantLeaseRequest{})
 	if kverror.AsError(err).Reason != "NAMESPACE_EXISTS" || time.Since(began) > orchestratorTimeout {
 		t.Errorf("%v after %v", err, time.Since(began))
 	}

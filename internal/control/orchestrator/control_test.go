@@ -27,7 +27,7 @@ func (d *dyingLeader) CreateNamespace(ctx context.Context, _ *adminv1.CreateName
 	return nil, ctx.Err()
 }
 
-func (d *dyingLeader) HoldBack(ctx context.Context, _ *adminv1.HoldBackRequest) (*adminv1.HoldBackResponse, error) {
+func (d *dyingLeader) GrantLease(ctx context.Context, _ *adminv1.GrantLeaseRequest) (*adminv1.GrantLeaseResponse, error) {
 	_, err := d.CreateNamespace(ctx, nil)
 	return nil, err
 }
@@ -42,7 +42,7 @@ func TestForwardToDyingLeader(t *testing.T) {
 		want    string
 	}{
 		{"change, sent", true, adminv1.ControlService_CreateNamespace_FullMethodName, &adminv1.CreateNamespaceRequest{}, kverror.ReasonOutcomeUnknown},
-		{"repeatable, sent", true, adminv1.ControlService_HoldBack_FullMethodName, &adminv1.HoldBackRequest{}, kverror.ReasonNoLeader},
+		{"repeatable, sent", true, adminv1.ControlService_GrantLease_FullMethodName, &adminv1.GrantLeaseRequest{}, kverror.ReasonNoLeader},
 		{"change, not sent", false, adminv1.ControlService_CreateNamespace_FullMethodName, &adminv1.CreateNamespaceRequest{}, kverror.ReasonNoLeader},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -1,6 +1,7 @@
 package rpc_test
 
 import (
+	"slices"
 	"testing"
 
 	"google.golang.org/protobuf/types/descriptorpb"
@@ -25,6 +26,19 @@ func TestControlMethodsSayWhetherTheyMayBeRepeated(t *testing.T) {
 	}
 }
 
+// A request that is sent twice can be refused once and take effect, too. Only processes cope with that: they ask again until they succeed.
+func TestChangesOfOperatorsAreNotRepeated(t *testing.T) {
+	ofProcesses := []string{"RegisterNode", "ReportOperation", "GrantLease", "EvictCopies", "RaiseLevel"}
+	methods := adminv1.File_kvasir_admin_v1_admin_proto.Services().ByName("ControlService").Methods()
+	for i := range methods.Len() {
+		m := methods.Get(i)
+		level := m.Options().(*descriptorpb.MethodOptions).GetIdempotencyLevel()
+		if level == descriptorpb.MethodOptions_IDEMPOTENT && !slices.Contains(ofProcesses, string(m.Name())) {
+			t.Errorf("%s changes something, and may be sent twice", m.Name())
+		}
+	}
+}
+
 func TestRepeatable(t *testing.T) {
 	for _, tc := range []struct {
 		method  string
@@ -32,7 +46,8 @@ func TestRepeatable(t *testing.T) {
 		want    bool
 	}{
 		{adminv1.ControlService_ListChanges_FullMethodName, &adminv1.ListChangesRequest{}, true},
-		{adminv1.ControlService_HoldBack_FullMethodName, &adminv1.HoldBackRequest{}, true},
+		{adminv1.ControlService_GrantLease_FullMethodName, &adminv1.GrantLeaseRequest{}, true},
+		{adminv1.ControlService_HoldBack_FullMethodName, &adminv1.HoldBackRequest{}, false},
 		{adminv1.ControlService_CreateNamespace_FullMethodName, &adminv1.CreateNamespaceRequest{}, false},
 		{adminv1.ControlService_UpdateSettings_FullMethodName, &adminv1.UpdateSettingsRequest{}, false},
 		{adminv1.ControlService_UpdateSettings_FullMethodName, &adminv1.UpdateSettingsRequest{DryRun: true}, true},

@@ -8300,11 +8300,11 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x0fCreateNamespace\x12'.kvasir.admin.v1.CreateNamespaceRequest\x1a(.kvasir.admin.v1.CreateNamespaceResponse\"\x03\x90\x02\x00\x12i\n" +
 	"\x0fUpdateNamespace\x12'.kvasir.admin.v1.UpdateNamespaceRequest\x1a(.kvasir.admin.v1.UpdateNamespaceResponse\"\x03\x90\x02\x00\x12c\n" +
 	"\rDropNamespace\x12%.kvasir.admin.v1.DropNamespaceRequest\x1a&.kvasir.admin.v1.DropNamespaceResponse\"\x03\x90\x02\x00\x12l\n" +
-	"\x10ConvertNamespace\x12(.kvasir.admin.v1.ConvertNamespaceRequest\x1a).kvasir.admin.v1.ConvertNamespaceResponse\"\x03\x90\x02\x02\x12c\n" +
+	"\x10ConvertNamespace\x12(.kvasir.admin.v1.ConvertNamespaceRequest\x1a).kvasir.admin.v1.ConvertNamespaceResponse\"\x03\x90\x02\x00\x12c\n" +
 	"\rChangeStandby\x12%.kvasir.admin.v1.ChangeStandbyRequest\x1a&.kvasir.admin.v1.ChangeStandbyResponse\"\x03\x90\x02\x00\x12Z\n" +
 	"\n" +
 	"GetStandby\x12\".kvasir.admin.v1.GetStandbyRequest\x1a#.kvasir.admin.v1.GetStandbyResponse\"\x03\x90\x02\x01\x12]\n" +
-	"\vChangeLinks\x12#.kvasir.admin.v1.ChangeLinksRequest\x1a$.kvasir.admin.v1.ChangeLinksResponse\"\x03\x90\x02\x02\x12i\n" +
+	"\vChangeLinks\x12#.kvasir.admin.v1.ChangeLinksRequest\x1a$.kvasir.admin.v1.ChangeLinksResponse\"\x03\x90\x02\x00\x12i\n" +
 	"\x0fRenameNamespace\x12'.kvasir.admin.v1.RenameNamespaceRequest\x1a(.kvasir.admin.v1.RenameNamespaceResponse\"\x03\x90\x02\x00\x12]\n" +
 	"\vListChanges\x12#.kvasir.admin.v1.ListChangesRequest\x1a$.kvasir.admin.v1.ListChangesResponse\"\x03\x90\x02\x01\x12l\n" +
 	"\x10GetClusterStatus\x12(.kvasir.admin.v1.GetClusterStatusRequest\x1a).kvasir.admin.v1.GetClusterStatusResponse\"\x03\x90\x02\x01\x12f\n" +
@@ -8323,7 +8323,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\vEvictCopies\x12#.kvasir.admin.v1.EvictCopiesRequest\x1a$.kvasir.admin.v1.EvictCopiesResponse\"\x03\x90\x02\x02\x12Z\n" +
 	"\n" +
 	"RaiseLevel\x12\".kvasir.admin.v1.RaiseLevelRequest\x1a#.kvasir.admin.v1.RaiseLevelResponse\"\x03\x90\x02\x02\x12T\n" +
-	"\bHoldBack\x12 .kvasir.admin.v1.HoldBackRequest\x1a!.kvasir.admin.v1.HoldBackResponse\"\x03\x90\x02\x02\x12W\n" +
+	"\bHoldBack\x12 .kvasir.admin.v1.HoldBackRequest\x1a!.kvasir.admin.v1.HoldBackResponse\"\x03\x90\x02\x00\x12W\n" +
 	"\tGetAccess\x12!.kvasir.admin.v1.GetAccessRequest\x1a\".kvasir.admin.v1.GetAccessResponse\"\x03\x90\x02\x01\x12`\n" +
 	"\fChangeAccess\x12$.kvasir.admin.v1.ChangeAccessRequest\x1a%.kvasir.admin.v1.ChangeAccessResponse\"\x03\x90\x02\x00\x12W\n" +
 	"\tGetLogins\x12!.kvasir.admin.v1.GetLoginsRequest\x1a\".kvasir.admin.v1.GetLoginsResponse\"\x03\x90\x02\x012\xee\x03\n" +

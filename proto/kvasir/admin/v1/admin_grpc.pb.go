@@ -59,6 +59,8 @@ const (
 // idempotency_level says what the caller, or a process that passes a request on, may do when the
 // connection breaks before the response: send it again elsewhere, or, with IDEMPOTENCY_UNKNOWN,
 // report that the change may have been made or not. A dry run may always be sent again.
+// Every change that an operator asks for has IDEMPOTENCY_UNKNOWN, even if making it twice does no
+// harm: a second attempt can be refused although the first one takes effect.
 type ControlServiceClient interface {
 	// RegisterNode makes a data directory a node of the cluster, or tells the cluster the new
 	// addresses of a node. Only nodes call it, and they send it to orchestrators.
@@ -402,6 +404,8 @@ func (c *controlServiceClient) GetLogins(ctx context.Context, in *GetLoginsReque
 // idempotency_level says what the caller, or a process that passes a request on, may do when the
 // connection breaks before the response: send it again elsewhere, or, with IDEMPOTENCY_UNKNOWN,
 // report that the change may have been made or not. A dry run may always be sent again.
+// Every change that an operator asks for has IDEMPOTENCY_UNKNOWN, even if making it twice does no
+// harm: a second attempt can be refused although the first one takes effect.
 type ControlServiceServer interface {
 	// RegisterNode makes a data directory a node of the cluster, or tells the cluster the new
 	// addresses of a node. Only nodes call it, and they send it to orchestrators.
