@@ -19,7 +19,7 @@ import (
 const (
 	// maxConnections bounds those that are kept. Further ones are closed after their call.
 	maxConnections = 32
-	// endpointTimeout is how long an endpoint may take. A node tries the orchestrators for 3 s before it answers by itself.
+	// endpointTimeout is how long an endpoint may take. A node tries the orchestrators for half of that before it answers by itself.
 	endpointTimeout = 5 * time.Second
 )
 

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -17,10 +17,13 @@ import (
 )
 
 const (
-	// orchestratorTimeout bounds one call to one orchestrator.
+	// orchestratorTimeout bounds one call to one orchestrator, if the caller has no deadline.
 	orchestratorTimeout = 3 * time.Second
 	// hedgeDelay is how long an orchestrator may take before the next one is asked too.
 	hedgeDelay = 200 * time.Millisecond
+	// statusShare is the share of its client's time for which a node waits for the orchestrators' description of the cluster. It
+	// needs the rest to describe the cluster itself.
+	statusShare = 0.6
 )
 
 // leaderConn is a connection for clients of ControlService. It leads to any orchestrator that
@@ -47,7 +50,6 @@ func (c leaderConn) Invoke(ctx context.Context, method string, request, response
 		from     string
 		response proto.Message
 		err      error
-		sent     bool
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	answers, waiting := make(chan answer), 0
@@ -59,11 +61,12 @@ func (c leaderConn) Invoke(ctx context.Context, method string, request, response
 	}()
 	ask := func(address string) {
 		got := answer{from: address, response: response.(proto.Message).ProtoReflect().New().Interface()}
-		got.sent, got.err = c.ask(ctx, address, method, request, got.response, opts)
+		got.err = c.ask(ctx, address, method, request, got.response, opts)
 		answers <- got
 	}
 	addresses, repeatable := c.addresses(), rpc.Repeatable(method, request)
 	last := kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader, "no orchestrator is known")
+	var unreachable []string
 	for waiting > 0 || len(addresses) > 0 {
 		if len(addresses) > 0 {
 			go ask(addresses[0])
@@ -82,34 +85,45 @@ func (c leaderConn) Invoke(ctx context.Context, method string, request, response
 				return nil
 			}
 			e := kverror.AsError(got.err)
-			unanswered := e.Code == codes.Unavailable || e.Code == codes.DeadlineExceeded || e.Code == codes.Canceled
-			if !repeatable && unanswered && got.sent && !e.NothingDone() {
-				return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "the change may have been made or not; orchestrator %s: %s", got.from, e.Message)
-			}
-			if !unanswered || ctx.Err() != nil {
+			if !mayAskAnother(e, repeatable) {
 				return e
+			}
+			if ctx.Err() != nil {
+				addresses = nil
+			}
+			if address := e.Details[kverror.DetailUnreachable]; address != "" && !slices.Contains(unreachable, address) {
+				unreachable = append(unreachable, address)
 			}
 			last = kverror.Errorf(codes.Unavailable, kverror.ReasonNoLeader, "no orchestrator answers for its leader; %s: %s", got.from, e.Message)
 		}
 	}
+	if len(unreachable) > 0 {
+		return last.With(kverror.DetailUnreachable, strings.Join(unreachable, ","))
+	}
 	return last
 }
 
-// ask sends a request to one orchestrator, and reports whether the request has left this process.
-func (c leaderConn) ask(ctx context.Context, address, method string, request any, response proto.Message, opts []grpc.CallOption) (sent bool, _ error) {
-	cc, err := c.dial.NewConn(address)
-	if err != nil {
-		return false, err
+// mayAskAnother reports whether a request goes to the next orchestrator after a failure. After NO_ANSWER there is no time for that.
+func mayAskAnother(e *kverror.Error, repeatable bool) bool {
+	if e.Code != codes.Unavailable || e.Reason == kverror.ReasonNoAnswer {
+		return false
 	}
-	defer cc.Close()
-	ctx, cancel := context.WithTimeout(ctx, orchestratorTimeout)
-	defer cancel()
-	var sentTo peer.Peer // stays empty when the request never left
-	err = cc.Invoke(ctx, method, request, response, slices.Concat(opts, []grpc.CallOption{grpc.Peer(&sentTo)})...)
+	return repeatable || e.NothingDone()
+}
+
+// ask sends a request to one orchestrator. One that is paused or cut off does not use up the caller's time, because the transport
+// gives up a connection that is not made within seconds.
+func (c leaderConn) ask(ctx context.Context, address, method string, request any, response proto.Message, opts []grpc.CallOption) error {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, orchestratorTimeout)
+		defer cancel()
+	}
+	err := c.dial.AskOrchestrator(ctx, address, method, request, response, opts...)
 	if err == nil && c.accept != nil {
 		err = c.accept(response)
 	}
-	return sentTo.Addr != nil, err
+	return err
 }
 
 // forwardToLeader is an interceptor that sends the requests of ControlService to the orchestrators.
@@ -122,10 +136,12 @@ func (n *Node) forwardToLeader(ctx context.Context, request any, info *grpc.Unar
 	if response == nil {
 		return handler(ctx, request)
 	}
+	ctx, cancel := rpc.WithShareOfDeadline(ctx, rpc.ForwardShare)
+	defer cancel()
+	if r, ok := request.(*adminv1.GetClusterStatusRequest); ok {
+		return n.forwardStatus(ctx, r, handler)
+	}
 	if err := n.leader.Invoke(ctx, info.FullMethod, request, response); err != nil {
-		if info.FullMethod == adminv1.ControlService_GetClusterStatus_FullMethodName && kverror.AsError(err).Reason == kverror.ReasonNoLeader {
-			return handler(ctx, request)
-		}
 		return nil, err
 	}
 	// A client that stays at this node is to find what it has changed.
@@ -136,10 +152,21 @@ func (n *Node) forwardToLeader(ctx context.Context, request any, info *grpc.Unar
 	case interface{ GetEpoch() uint64 }:
 		epoch = r.GetEpoch()
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
+	ctx, endRefresh := context.WithTimeout(ctx, time.Second)
+	defer endRefresh()
 	_ = n.topologies.Refresh(ctx, epoch) // the change was made all the same
 	return response, nil
+}
+
+// forwardStatus returns the leader's description of the cluster, or that of this node if no leader answers.
+func (n *Node) forwardStatus(ctx context.Context, r *adminv1.GetClusterStatusRequest, here grpc.UnaryHandler) (any, error) {
+	asking, cancel := rpc.WithShareOfDeadline(ctx, statusShare)
+	defer cancel()
+	response, err := adminv1.NewControlServiceClient(n.leader).GetClusterStatus(asking, r)
+	if e := kverror.AsError(err); e != nil && (e.Reason == kverror.ReasonNoLeader || e.Reason == kverror.ReasonNoAnswer) {
+		return here(ctx, r)
+	}
+	return response, err
 }
 
 // controlService describes the cluster when no orchestrator does. All other requests are forwarded.

@@ -2,6 +2,7 @@ package connect
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -73,7 +74,8 @@ func AskEach[T any](
 		}
 	}
 	if len(out) == 0 && len(nodes) > 0 {
-		return nil, nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "%s: %s", nodes[0].Name, kverror.AsError(nodes[0].Err).Message)
+		first := kverror.AsError(nodes[0].Err)
+		return nil, nil, kverror.Errorf(codes.Unavailable, first.Reason, "%s: %s", nodes[0].Name, first.Message)
 	}
 	return t, out, nil
 }
@@ -82,6 +84,9 @@ func AskEach[T any](
 func AskAll[T any](ctx context.Context, cluster *Connection, nodes []Answered[T], timeout time.Duration, ask Call[T]) error {
 	return cluster.AtOnce(ctx, timeout, len(nodes), func(ctx context.Context, ways *rpc.Router, i int) {
 		nodes[i].Answer, nodes[i].Err = AskAt(ctx, ways, cluster.ClusterID, nodes[i].Address, ask)
+		if e := kverror.AsError(nodes[i].Err); e != nil && e.TimedOut() && !errors.Is(ctx.Err(), context.Canceled) {
+			nodes[i].Err = cluster.timedOut(nodes[i].Address, timeout)
+		}
 	})
 }
 

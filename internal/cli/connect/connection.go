@@ -3,7 +3,6 @@
 package connect
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -127,17 +126,16 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, respons
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	repeated := false
-	for began := time.Now(); ; repeated = true {
+	var noLeader error // of the last attempt
+	for began := time.Now(); ; {
 		err := c.invoke(ctx, method, request, response, opts)
-		// The server has the same deadline, and may notice it before ctx does.
-		if e := kverror.AsError(err); repeated && e != nil && e.Code == codes.DeadlineExceeded {
-			e.Message = lateLeader
-			return e
+		if noLeader != nil && ctx.Err() != nil && errors.Is(err, client.ErrNoCluster) { // the time ran out before it was sent again
+			return noLeader
 		}
 		if err == nil || kverror.AsError(err).Reason != kverror.ReasonNoLeader || time.Since(began) >= electionTimeout {
 			return err
 		}
+		noLeader = err
 		if !terminal.Sleep(ctx, electionPause) {
 			return err
 		}
@@ -155,6 +153,7 @@ func (c *Connection) invoke(ctx context.Context, method string, request, respons
 	if err != nil {
 		return err
 	}
+	repeatable := rpc.Repeatable(method, request)
 	var answer *kverror.Error // of an endpoint that could be reached
 	var causes []error        // of the others
 	for r := range dialEndpoints(ctx, transport, at.Endpoints) {
@@ -168,37 +167,20 @@ func (c *Connection) invoke(ctx context.Context, method string, request, respons
 			return nil
 		}
 		e := kverror.AsError(err)
-		if ctx.Err() != nil || e.Code == codes.Canceled { // servers cancel by the same deadline
-			return kverror.AsError(cmp.Or(ctx.Err(), context.DeadlineExceeded)).With("endpoint", r.endpoint)
-		}
 		// Another node would take as long to find out that there is no leader.
 		slow := e.Reason == kverror.ReasonNoLeader && time.Since(asked) >= ConnectTimeout
-		if slow || !mayFailOver(e, rpc.Repeatable(method, request)) {
-			return leaderless(e)
+		answer = c.explain(ctx, e, r.endpoint, repeatable)
+		if slow || ctx.Err() != nil || !mayFailOver(e, repeatable) {
+			return answer
 		}
-		answer = e
 	}
 	switch {
 	case answer != nil:
-		return leaderless(answer)
-	case ctx.Err() != nil:
+		return answer
+	case errors.Is(ctx.Err(), context.Canceled):
 		return kverror.AsError(ctx.Err()).With("endpoints", strings.Join(at.Endpoints, ","))
 	}
 	return c.noCluster(at, causes)
-}
-
-// lateLeader is what people are told if the timeout ends a request that kvctl repeats because there was no leader. It does not
-// claim that the last repetition had no effect, because a new leader may have received it.
-const lateLeader = "the deadline passed while " + view.NoLeader
-
-// leaderless explains the error of orchestrators that have no leader.
-func leaderless(e *kverror.Error) error {
-	if e.Reason != kverror.ReasonNoLeader {
-		return e
-	}
-	e = e.With("cause", e.Message)
-	e.Message = view.NoLeader
-	return e
 }
 
 // dialResult is a connection to an endpoint, or why there is none.
@@ -264,8 +246,11 @@ func (r dialResult) close() {
 
 // mayFailOver reports whether another endpoint may be asked after a failure.
 func mayFailOver(e *kverror.Error, repeatable bool) bool {
+	if e.Reason == kverror.ReasonNoAnswer { // another endpoint would wait for the same process
+		return false
+	}
 	switch e.Code {
-	case codes.Unavailable, codes.DeadlineExceeded, codes.Unimplemented, codes.ResourceExhausted:
+	case codes.Unavailable, codes.Unimplemented, codes.ResourceExhausted:
 		return repeatable || e.NothingDone() || e.Code == codes.Unimplemented
 	}
 	return false

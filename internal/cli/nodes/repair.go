@@ -8,10 +8,12 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -98,7 +100,12 @@ func steerRepair(
 	steer func(context.Context, adminv1.RepairServiceClient) error,
 ) error {
 	_, nodes, err := connect.AskEach(ctx, term, cluster, name, func(ctx context.Context, cc *grpc.ClientConn) (struct{}, error) {
-		return struct{}{}, steer(ctx, adminv1.NewRepairServiceClient(cc))
+		err := steer(ctx, adminv1.NewRepairServiceClient(cc))
+		if e := kverror.AsError(err); e != nil && (e.TimedOut() || e.Reason == kverror.ReasonLinkBroken) {
+			err = kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown,
+				"outcome unknown: the node did not answer, so the change may or may not have been made. Look at kvctl repair status")
+		}
+		return struct{}{}, err
 	})
 	if err != nil {
 		return err

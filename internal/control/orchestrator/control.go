@@ -9,7 +9,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
@@ -50,7 +49,10 @@ func consensusError(err error) error {
 	switch {
 	case errors.Is(err, raftgroup.ErrNotLeader):
 		return noLeader()
-	case errors.Is(err, raftgroup.ErrLeadershipLost), errors.Is(err, raftgroup.ErrTimeout), errors.Is(err, raftgroup.ErrClosed):
+	case errors.Is(err, raftgroup.ErrTimeout):
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown,
+			"outcome unknown: a majority of the orchestrators did not confirm the change in time, so it may or may not have been made")
+	case errors.Is(err, raftgroup.ErrLeadershipLost), errors.Is(err, raftgroup.ErrClosed):
 		return outcomeUnknown()
 	}
 	return err
@@ -110,6 +112,8 @@ func (o *Orchestrator) forwardToLeader(ctx context.Context, request any, info *g
 	if err := o.superseded(0); err != nil {
 		return nil, err
 	}
+	ctx, cancel := rpc.WithShareOfDeadline(ctx, rpc.ForwardShare)
+	defer cancel()
 	if o.leads() {
 		// Changes are refused where they are decided on.
 		if err := o.orphaned(); err != nil && rpc.Repeatable(info.FullMethod, request) {
@@ -123,29 +127,10 @@ func (o *Orchestrator) forwardToLeader(ctx context.Context, request any, info *g
 		return nil, noLeader()
 	}
 	ctx = metadata.AppendToOutgoingContext(ctx, mdForwarded, o.cfg.Name)
-	if err := askLeader(ctx, o.transport, address, info.FullMethod, request, response); err != nil {
+	if err := o.transport.AskOrchestrator(ctx, address, info.FullMethod, request, response); err != nil {
 		return nil, err
 	}
 	return response, nil
-}
-
-// askLeader sends a request to the leader. If the leader does not answer, no other one has been
-// elected yet; a change that was sent may have been made.
-func askLeader(ctx context.Context, transport rpc.Transport, address, method string, request, response any) error {
-	cc, err := transport.NewConn(address)
-	if err != nil {
-		return err
-	}
-	defer cc.Close()
-	var sentTo peer.Peer // stays empty when the request never left
-	err = cc.Invoke(ctx, method, request, response, grpc.Peer(&sentTo))
-	if e := kverror.AsError(err); e != nil && (e.Reason == kverror.ReasonLinkBroken || e.Reason == kverror.ReasonDeadline) {
-		if !rpc.Repeatable(method, request) && sentTo.Addr != nil {
-			return outcomeUnknown()
-		}
-		return noLeader()
-	}
-	return err
 }
 
 // maxChangesWait limits how long ListChanges waits for a change.

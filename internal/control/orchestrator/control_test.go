@@ -58,7 +58,7 @@ func TestForwardToDyingLeader(t *testing.T) {
 			} else {
 				l.Close()
 			}
-			err = askLeader(t.Context(), rpc.Transport{Dial: rpc.NetDialer}, l.Addr().String(), tc.method, tc.request, rpc.ControlResponse(tc.method))
+			err = rpc.Transport{Dial: rpc.NetDialer}.AskOrchestrator(t.Context(), l.Addr().String(), tc.method, tc.request, rpc.ControlResponse(tc.method))
 			if e := kverror.AsError(err); e == nil || e.Reason != tc.want {
 				t.Errorf("error %v, want %s", e, tc.want)
 			}

@@ -120,6 +120,10 @@ func (e *Error) Refused() bool {
 	return e.Code == codes.Unauthenticated || e.Code == codes.PermissionDenied
 }
 
+// TimedOut reports whether a call ended before its answer because its deadline passed or it was cancelled. The server has the same
+// deadline as the client. If the server notices it first, the client sees a cancelled call.
+func (e *Error) TimedOut() bool { return e.Code == codes.DeadlineExceeded || e.Code == codes.Canceled }
+
 // NothingDone reports whether the request certainly had no effect, so that any request may be sent again.
 func (e *Error) NothingDone() bool { return effects[e.Reason] == nothingDone }
 

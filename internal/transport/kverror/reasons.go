@@ -62,6 +62,8 @@ const (
 	ReasonDeadline = "DEADLINE"
 	// ReasonNoLeader: the orchestrators have no leader, or none can be reached.
 	ReasonNoLeader = "NO_LEADER"
+	// ReasonNoAnswer: a process that an administrative request needs did not answer in time. Nothing was changed.
+	ReasonNoAnswer = "NO_ANSWER"
 	// ReasonOtherRun: the process has been restarted since the caller asked for its run.
 	ReasonOtherRun = "OTHER_RUN"
 	// ReasonCannotRestart: the process could not start again, so it continues to run.
@@ -158,6 +160,7 @@ var effects = map[string]effect{
 	ReasonCorrupt:           maybeDone,
 	ReasonDeadline:          maybeDone,
 	ReasonNoLeader:          nothingDone,
+	ReasonNoAnswer:          nothingDone,
 	ReasonOtherRun:          maybeDone,
 	ReasonCannotRestart:     maybeDone,
 	ReasonKeyNotFound:       maybeDone,
@@ -191,4 +194,6 @@ const (
 	DetailBusy = "busy"
 	// DetailRoundLimit: the request exceeds the limits of a Paxos round.
 	DetailRoundLimit = "round_limit"
+	// DetailUnreachable has the addresses of the orchestrators that could not be reached, separated by commas.
+	DetailUnreachable = "unreachable"
 )
