@@ -58,7 +58,7 @@ func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) 
 			return awaitEpoch(ctx, cluster, epoch)
 		case e.Code == codes.AlreadyExists:
 			return nil
-		case e.Reason != kverror.ReasonOlderSoftware || attempt == createAttempts || !terminal.Sleep(ctx, createPause):
+		case e.Reason != kverror.ReasonNoAnswer || attempt == createAttempts || !terminal.Sleep(ctx, createPause):
 			return err
 		}
 	}

@@ -135,7 +135,7 @@ func (o *Orchestrator) awaitEpoch(ctx context.Context, t *topology.Topology) (be
 		return nil
 	}
 	applied := func(s *adminv1.NodeStatus) bool { return s.GetEpoch() >= t.Epoch }
-	answers := o.health.poll(ctx, t, applied)
+	answers := o.health.poll(ctx, t, reachTimeout, applied)
 	for _, n := range running(t) {
 		if !applied(answers[n.Incarnation]) {
 			behind = append(behind, n.Name)
@@ -153,9 +153,9 @@ func running(t *topology.Topology) []*topology.Node {
 	})
 }
 
-// poll has the nodes probed until each has answered as wanted, cannot be reached, or takes too long. It
-// returns the last answers since the call, by incarnation.
-func (h *probes) poll(ctx context.Context, t *topology.Topology, wanted func(*adminv1.NodeStatus) bool) map[uint64]*adminv1.NodeStatus {
+// poll has the nodes probed until each has answered as wanted, cannot be reached, or takes too long. patience is
+// how long a node may take to answer at all. poll returns the last answers since the call, by incarnation.
+func (h *probes) poll(ctx context.Context, t *topology.Topology, patience time.Duration, wanted func(*adminv1.NodeStatus) bool) map[uint64]*adminv1.NodeStatus {
 	began := time.Now()
 	answers := map[uint64]*adminv1.NodeStatus{}
 	left := running(t)
@@ -167,7 +167,7 @@ func (h *probes) poll(ctx context.Context, t *topology.Topology, wanted func(*ad
 				answers[n.Incarnation] = obs.status
 				return wanted(obs.status) || waited >= applyTimeout
 			}
-			return waited >= reachTimeout || obs.failedSince(began)
+			return waited >= patience || obs.failedSince(began)
 		})
 		if len(left) == 0 {
 			return answers
@@ -196,12 +196,12 @@ type census struct {
 	orchestrators map[string]*adminv1.OrchestratorStatus
 }
 
-// takeCensus asks all processes.
-func (o *Orchestrator) takeCensus(ctx context.Context, t *topology.Topology) census {
+// takeCensus asks all processes, and waits up to patience for each.
+func (o *Orchestrator) takeCensus(ctx context.Context, t *topology.Topology, patience time.Duration) census {
 	c := census{nodes: map[string]*adminv1.NodeStatus{}}
 	var asking sync.WaitGroup
-	asking.Go(func() { c.orchestrators = o.askOrchestrators(ctx) })
-	answers := o.health.poll(ctx, t, func(s *adminv1.NodeStatus) bool { return true })
+	asking.Go(func() { c.orchestrators = o.askOrchestrators(ctx, patience) })
+	answers := o.health.poll(ctx, t, patience, func(s *adminv1.NodeStatus) bool { return true })
 	for _, n := range running(t) {
 		c.nodes[n.Name] = answers[n.Incarnation]
 	}
@@ -210,9 +210,9 @@ func (o *Orchestrator) takeCensus(ctx context.Context, t *topology.Topology) cen
 }
 
 // askOrchestrators returns the status of each orchestrator by name, nil if it does not answer.
-func (o *Orchestrator) askOrchestrators(ctx context.Context) map[string]*adminv1.OrchestratorStatus {
+func (o *Orchestrator) askOrchestrators(ctx context.Context, patience time.Duration) map[string]*adminv1.OrchestratorStatus {
 	out := map[string]*adminv1.OrchestratorStatus{}
-	for _, observed := range o.observeAll(ctx) {
+	for _, observed := range o.observeAll(ctx, patience) {
 		out[observed.GetName()] = observed.GetStatus()
 	}
 	return out
@@ -221,14 +221,14 @@ func (o *Orchestrator) askOrchestrators(ctx context.Context) map[string]*adminv1
 // olderProcesses returns the names of the processes whose version does not check who may do what. It asks
 // nodes only if one of them seemed to be older when it was last probed.
 func (o *Orchestrator) olderProcesses(ctx context.Context, t *topology.Topology) []string {
-	c := census{nodes: map[string]*adminv1.NodeStatus{}, orchestrators: o.askOrchestrators(ctx)}
+	c := census{nodes: map[string]*adminv1.NodeStatus{}, orchestrators: o.askOrchestrators(ctx, statusTimeout)}
 	for _, n := range running(t) {
 		c.nodes[n.Name] = o.health.of(n.Incarnation).status
 	}
 	if len(c.older()) == 0 {
 		return nil
 	}
-	return o.takeCensus(ctx, t).older()
+	return o.takeCensus(ctx, t, reachTimeout).older()
 }
 
 // older returns the names of the processes that answer and are of an older version.
@@ -252,7 +252,7 @@ func errOlderProcesses(names []string) error {
 		"users and rights cannot change yet: %s would not know of them, being of an older version; upgrade all nodes and orchestrators first", strings.Join(names, ", "))
 }
 
-// allSupportConditional returns an error if a process is of a version without conditional namespaces, or does not answer:
+// allSupportConditional returns an error if a process is of a version without conditional namespaces, or of an unknown one:
 // it would take the records of such a namespace for damaged.
 func (o *Orchestrator) allSupportConditional(ctx context.Context) error {
 	t := o.machine.topology()
@@ -262,13 +262,52 @@ func (o *Orchestrator) allSupportConditional(ctx context.Context) error {
 	if slices.ContainsFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Conditional }) {
 		return nil // all did when the first one was created, and RegisterNode has let no other node in since
 	}
-	return o.takeCensus(ctx, t).allSupport("conditional namespaces need", processStatus.GetSupportsConditional)
+	return o.allSupport(ctx, t, "conditional namespaces need", processStatus.GetSupportsConditional)
 }
 
 // processStatus is the status of a node or an orchestrator.
 type processStatus interface {
 	GetSupportsConditional() bool
 	GetLevel() uint32
+}
+
+// patienceOf returns how long the leader waits for a process without whose answer it has to refuse a request. That is half of
+// the caller's remaining time, because the change itself needs time, too.
+func patienceOf(ctx context.Context) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return time.Until(deadline) / 2
+	}
+	return applyTimeout
+}
+
+// allSupport returns an error unless every process is known to support something. A process that does not answer counts with
+// the version that it last had, so that a change need not wait for a machine that is down. If that version is unknown or too old,
+// the process may only be slow, or have been upgraded since. It is then asked again, for as long as the caller allows.
+func (o *Orchestrator) allSupport(ctx context.Context, t *topology.Topology, what string, supports func(processStatus) bool) error {
+	check := func(patience time.Duration) error {
+		c := o.takeCensus(ctx, t, patience)
+		for _, n := range running(t) {
+			if last := o.health.of(n.Incarnation).status; c.nodes[n.Name] == nil && supports(last) {
+				c.nodes[n.Name] = last
+			}
+		}
+		for name, status := range c.orchestrators {
+			stored, _ := o.lastStatus.Load(name)
+			if last, _ := stored.(*adminv1.OrchestratorStatus); status == nil && supports(last) {
+				c.orchestrators[name] = last
+			}
+		}
+		return c.allSupport(what, supports)
+	}
+	err := check(min(reachTimeout, patienceOf(ctx)))
+	if isNoAnswer(err) {
+		err = check(patienceOf(ctx))
+	}
+	return err
+}
+
+func isNoAnswer(err error) bool {
+	return err != nil && kverror.AsError(err).Reason == kverror.ReasonNoAnswer
 }
 
 // allSupport returns an error that names the processes that do not support something, or do not answer. what is the begin of a
@@ -296,8 +335,9 @@ func (c census) allSupport(what string, supports func(processStatus) bool) error
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 			"%s newer software on every node and orchestrator: upgrade %s first", what, strings.Join(older, ", "))
 	case len(silent) > 0:
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-			"%s newer software on every node and orchestrator, and %s does not answer: start or replace it first", what, strings.Join(silent, ", "))
+		return kverror.Errorf(codes.Unavailable, kverror.ReasonNoAnswer,
+			"%s did not answer in time, so nothing was changed (the first use of this feature needs the version of every process; see kvctl cluster status)", strings.Join(silent, ", ")).
+			With("silent", strings.Join(silent, ","))
 	}
 	return nil
 }
@@ -333,13 +373,13 @@ func (o *Orchestrator) checkMode(ctx context.Context, t *topology.Topology, next
 	if next == t.Settings.Access || next == topology.AccessOff {
 		return nil
 	}
-	c := o.takeCensus(ctx, t)
 	if next == topology.AccessWarn {
-		if old := c.older(); len(old) > 0 {
+		if old := o.takeCensus(ctx, t, reachTimeout).older(); len(old) > 0 {
 			return errOlderProcesses(old)
 		}
 		return nil
 	}
+	c := o.takeCensus(ctx, t, patienceOf(ctx))
 	if out := c.lockedOut(o.transport.AccessStatus().GetCluster()); len(out) > 0 {
 		return kverror.Errorf(codes.FailedPrecondition, "PROCESSES_LOCKED_OUT", "access cannot be on yet, because the cluster would lock out some of its own processes: %s", strings.Join(out, "; "))
 	}

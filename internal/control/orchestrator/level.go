@@ -47,17 +47,11 @@ func (s controlService) RaiseLevel(ctx context.Context, r *adminv1.RaiseLevelReq
 }
 
 // allHaveLevel returns an error if a command uses something for the first time that a process would misunderstand, or if nothing is
-// known of one. A node that is down counts with the version that it last had: the first transaction must not wait for it.
+// known of one.
 func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, cmd *topologyv1.Command) error {
 	level := topology.Level(cmd.GetLevel())
 	if level <= t.Level {
 		return nil // all had it then, and RegisterNode has let no other node in since
-	}
-	c := o.takeCensus(ctx, t)
-	for _, n := range running(t) {
-		if c.nodes[n.Name] == nil {
-			c.nodes[n.Name] = o.health.of(n.Incarnation).status
-		}
 	}
 	what := "this needs"
 	switch level {
@@ -80,5 +74,5 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 	case topology.LevelReadOnly:
 		what = "read-only namespaces need"
 	}
-	return c.allSupport(what, func(s processStatus) bool { return s.GetLevel() >= cmd.GetLevel() })
+	return o.allSupport(ctx, t, what, func(s processStatus) bool { return s.GetLevel() >= cmd.GetLevel() })
 }

@@ -251,10 +251,16 @@ func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNa
 	var warnings []string
 	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		set := settings(r.GetSettings())
+		var noChains error
 		if r.GetSettings().GetConditional() && set.OneRoundTrip == nil {
-			set.OneRoundTrip = new(s.o.allHaveLevel(ctx, state.Topology, &topologyv1.Command{Level: uint32(topology.LevelChains)}) == nil)
+			noChains = s.o.allHaveLevel(ctx, state.Topology, &topologyv1.Command{Level: uint32(topology.LevelChains)})
+			set.OneRoundTrip = new(noChains == nil)
 		}
 		cmd, warnings, err = createNamespace(state, r.GetName(), set)
+		if isNoAnswer(noChains) {
+			warnings = append(warnings, fmt.Sprintf("%s did not answer in time, so writes take two round trips: later, run kvctl namespace set %s --one-round-trip on",
+				kverror.AsError(noChains).Details["silent"], r.GetName()))
+		}
 		return cmd, err
 	})
 	if err != nil {

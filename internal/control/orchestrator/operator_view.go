@@ -17,7 +17,7 @@ import (
 
 // observe returns what the operator has to know about the cluster.
 func (l *operatorLoop) observe(ctx context.Context) provision.Cluster {
-	orchestrators := l.o.observeAll(ctx)
+	orchestrators := l.o.observeAll(ctx, statusTimeout)
 	s, v := l.o.machine.state.Load(), l.o.health.view()
 	c := describeNodes(s, v)
 	c.NotReady = func() string { return l.o.notReady(ctx, s, v) }

@@ -57,6 +57,8 @@ type Orchestrator struct {
 	positions *witness.Keeper
 	reported  reported
 	gossip    *gossip.Gossip
+	// lastStatus has the *adminv1.OrchestratorStatus that each other orchestrator has answered last, by name.
+	lastStatus sync.Map
 
 	listener, adminListener net.Listener
 	server                  *grpc.Server

@@ -48,7 +48,7 @@ func TestSettingsNeedTheirLevel(t *testing.T) {
 		t.Errorf("with processes of this version: %v", err)
 	}
 	c.nodes["node2"] = nil
-	if err := c.allSupport("this needs", supports); err == nil || !strings.Contains(err.Error(), "node2 does not answer") {
+	if err := c.allSupport("this needs", supports); err == nil || !strings.Contains(err.Error(), "node2 did not answer in time") {
 		t.Errorf("with a silent node: %v", err)
 	}
 	c.orchestrators["orch2"] = &adminv1.OrchestratorStatus{}

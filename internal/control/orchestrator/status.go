@@ -11,7 +11,7 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// statusTimeout limits the request for another orchestrator's status.
+// statusTimeout limits the request for another orchestrator's status, where a missing answer refuses nothing.
 const statusTimeout = 500 * time.Millisecond
 
 func (s controlService) GetClusterStatus(ctx context.Context, _ *adminv1.GetClusterStatusRequest) (*adminv1.GetClusterStatusResponse, error) {
@@ -29,12 +29,14 @@ func (s controlService) GetClusterStatus(ctx context.Context, _ *adminv1.GetClus
 	for _, n := range t.Nodes {
 		resp.Nodes = append(resp.Nodes, s.o.health.observed(n.Incarnation))
 	}
-	resp.Orchestrators = s.o.observeAll(ctx)
+	resp.Orchestrators = s.o.observeAll(ctx, statusTimeout)
 	return resp, nil
 }
 
 // observeAll returns the status of every orchestrator.
-func (o *Orchestrator) observeAll(ctx context.Context) []*adminv1.ObservedOrchestrator {
+func (o *Orchestrator) observeAll(ctx context.Context, timeout time.Duration) []*adminv1.ObservedOrchestrator {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	out := make([]*adminv1.ObservedOrchestrator, len(o.cfg.Peers))
 	var wg sync.WaitGroup
 	for i, p := range o.cfg.Peers {
@@ -56,11 +58,10 @@ func (o *Orchestrator) observe(ctx context.Context, p Peer) *adminv1.ObservedOrc
 		return out
 	}
 	defer cc.Close()
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
 	resp, err := adminv1.NewStatusServiceClient(cc).GetOrchestratorStatus(ctx, &adminv1.GetOrchestratorStatusRequest{})
 	if err == nil {
 		out.Reachable, out.Status = true, resp.GetStatus()
+		o.lastStatus.Store(p.Name, resp.GetStatus())
 	}
 	return out
 }
