@@ -104,7 +104,7 @@ func Commands() *cobra.Command {
 
 // Root returns kvctl with all its commands.
 func (a *App) Root(term *terminal.Terminal) *cobra.Command {
-	cluster := &connect.Connection{Config: connect.ConfigDir(a.ConfigDir), Getenv: a.Getenv, Settle: a.Settle, Dial: a.Dial}
+	cluster := &connect.Connection{Config: connect.ConfigDir(a.ConfigDir), Getenv: a.Getenv, Settle: a.Settle, Dial: a.Dial, Changes: &connect.Changes{}}
 	if all, err := cluster.Config.LoadContexts(); err == nil { // otherwise the first request returns the error
 		cluster.Current = all.Current
 	}
@@ -207,7 +207,7 @@ func (a *App) wire(cmd *cobra.Command, term *terminal.Terminal, cluster *connect
 			return fmt.Errorf("--output %q: want table, json or yaml", o)
 		}
 		a.begun = true
-		return withNamespaceAdvice(cluster, cmd, run(cmd, args))
+		return cluster.Changes.AddTo(withNamespaceAdvice(cluster, cmd, run(cmd, args)))
 	}
 }
 

@@ -50,6 +50,8 @@ type Connection struct {
 	Settle time.Duration
 	// Dial opens connections. Default rpc.NetDialer.
 	Dial rpc.Dialer
+	// Changes records the changes of the command. May be nil.
+	Changes *Changes
 }
 
 const (
@@ -129,6 +131,9 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, respons
 	var noLeader error // of the last attempt
 	for began := time.Now(); ; {
 		err := c.invoke(ctx, method, request, response, opts)
+		if !rpc.Repeatable(method, request) {
+			c.Changes.note(c.Context, request, err)
+		}
 		if noLeader != nil && ctx.Err() != nil && errors.Is(err, client.ErrNoCluster) { // the time ran out before it was sent again
 			return noLeader
 		}

@@ -54,7 +54,7 @@ func (s *side) other(ctx context.Context, name string) (*side, error) {
 		return nil, terminal.Usagef("there is no context %q: add one for that cluster with kvctl context add %[1]s --endpoints HOST:PORT", name)
 	}
 	noEnvironment := func(string) string { return "" } // it is about the own cluster
-	o := &side{name: name, Connection: &connect.Connection{Config: s.Config, Getenv: noEnvironment, Context: name, Timeout: s.Timeout, Dial: s.Dial}}
+	o := &side{name: name, Connection: &connect.Connection{Config: s.Config, Getenv: noEnvironment, Context: name, Timeout: s.Timeout, Dial: s.Dial, Changes: s.Changes}}
 	return o, o.named(o.reload(ctx, 0))
 }
 
