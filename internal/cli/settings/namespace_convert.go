@@ -64,19 +64,23 @@ func (c *conversion) run(ctx context.Context, others *adminv1.UpdateNamespaceReq
 	if err := c.ask(ctx); err != nil {
 		return err
 	}
-	if others.GetIfChangedEpoch() != 0 || proto.Size(others.GetSettings()) > 0 {
-		if _, err := c.cluster.Leader().UpdateNamespace(ctx, others); err != nil {
+	if c.old.Conditional == c.wanted.Conditional && c.old.Partition == c.wanted.Partition {
+		if err := c.setOthers(ctx, others); err != nil {
 			return err
 		}
-	}
-	if c.old.Conditional == c.wanted.Conditional && c.old.Partition == c.wanted.Partition {
 		return c.keepKind(ctx, dryRun, others.GetSettings().FeedMs != nil)
 	}
 	f := c.newForecast(ctx)
 	if dryRun {
+		if err := c.setOthers(ctx, others); err != nil { // it has no settings then, and only checks --if-changed-epoch
+			return err
+		}
 		return f.print(ctx)
 	}
 	if err := f.check(ctx); err != nil && c.t.Replacement(c.old.ID) == nil {
+		return err
+	}
+	if err := c.setOthers(ctx, others); err != nil {
 		return err
 	}
 	for _, warning := range f.changes() {
@@ -93,6 +97,15 @@ func (c *conversion) run(ctx context.Context, others *adminv1.UpdateNamespaceReq
 		return err
 	}
 	return c.awaitNodes(ctx)
+}
+
+// setOthers changes the settings that need no conversion. It comes after all checks, so that a refused command changes nothing.
+func (c *conversion) setOthers(ctx context.Context, others *adminv1.UpdateNamespaceRequest) error {
+	if others.GetIfChangedEpoch() == 0 && proto.Size(others.GetSettings()) == 0 {
+		return nil
+	}
+	_, err := c.cluster.Leader().UpdateNamespace(ctx, others)
+	return err
 }
 
 // awaitAsManager waits for the end without the right to see operations.
