@@ -205,6 +205,8 @@ func TestLargeManifestsAreDivided(t *testing.T) {
 	}
 	if _, err := r.Delete(ctx, []string{whole.ID}, time.Now().Add(48*time.Hour)); !errors.Is(err, backup.ErrDamaged) {
 		t.Errorf("objects were deleted without knowing which are needed: %v", err)
+	} else if !strings.Contains(err.Error(), "the backups were deleted") {
+		t.Errorf("the error does not say that the backup is gone: %v", err)
 	}
 	m, _ = create(t, r, s)
 	if n, err := r.Verify(ctx, m, &backup.Progress{}); err != nil || n != 40_000 {

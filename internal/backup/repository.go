@@ -383,11 +383,20 @@ func (r *Repository) Delete(ctx context.Context, ids []string, now time.Time) (f
 			return 0, err
 		}
 	}
-	for _, id := range ids {
+	for i, id := range ids {
 		if err := r.target.Delete(ctx, manifestPath(id)); err != nil {
-			return 0, fmt.Errorf("cannot delete backup %s: %w", id, err)
+			return 0, fmt.Errorf("cannot delete backup %s, after %d of %d backups were deleted: %w", id, i, len(ids), err)
 		}
 	}
+	freed, err := r.freeSpace(ctx, now)
+	if err != nil && len(ids) > 0 {
+		err = fmt.Errorf("the backups were deleted, but their disk space was not freed: %w", err)
+	}
+	return freed, err
+}
+
+// freeSpace deletes the objects and archived changes that no backup needs, and returns their size.
+func (r *Repository) freeSpace(ctx context.Context, now time.Time) (freed int64, _ error) {
 	if err := r.forgetNotes(ctx); err != nil {
 		return 0, err
 	}
