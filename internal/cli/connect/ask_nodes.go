@@ -80,6 +80,15 @@ func AskEach[T any](
 	return t, out, nil
 }
 
+// TimeoutOr returns the timeout of a request that is usually given up early, so that a node that hangs does not delay the command.
+// A --timeout above the default says that the user wants to wait for slow nodes.
+func (c *Connection) TimeoutOr(usual time.Duration) time.Duration {
+	if c.Timeout > terminal.DefaultTimeout {
+		return c.Timeout
+	}
+	return min(c.Timeout, usual)
+}
+
 // AskAll calls nodes directly, all in parallel, and notes what each answered or why it did not.
 func AskAll[T any](ctx context.Context, cluster *Connection, nodes []Answered[T], timeout time.Duration, ask Call[T]) error {
 	return cluster.AtOnce(ctx, timeout, len(nodes), func(ctx context.Context, ways *rpc.Router, i int) {

@@ -35,7 +35,7 @@ func FetchFresh(ctx context.Context, c *Connection) (*view.Cluster, error) {
 // connections, because those nodes are down. A node that does not answer proves nothing: its address may not be
 // reachable from here.
 func AskNodes(ctx context.Context, c *Connection, nodes []*view.Node) error {
-	return c.AtOnce(ctx, min(c.Timeout, ConnectTimeout), len(nodes), func(ctx context.Context, ways *rpc.Router, i int) {
+	return c.AtOnce(ctx, c.TimeoutOr(ConnectTimeout), len(nodes), func(ctx context.Context, ways *rpc.Router, i int) {
 		if n := nodes[i]; n.Probe(ctx, ways.Transport().Dial) {
 			s, _ := AskAt(ctx, ways, c.ClusterID, n.Address, view.AskStatus)
 			n.SetStatus(s)

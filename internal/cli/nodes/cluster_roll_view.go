@@ -44,7 +44,7 @@ func (r *roll) observe(ctx context.Context) (*rollView, error) {
 	if out.operations, err = operation.List(ctx, r.cluster, 0); err != nil {
 		return nil, err
 	}
-	return out, connect.AskAll(ctx, r.cluster, out.reports, min(r.cluster.Timeout, connect.ConnectTimeout), askReport)
+	return out, connect.AskAll(ctx, r.cluster, out.reports, r.cluster.TimeoutOr(connect.ConnectTimeout), askReport)
 }
 
 func askReport(ctx context.Context, cc *grpc.ClientConn) (n nodeReport, err error) {

@@ -35,7 +35,7 @@ const useTimeout = 2 * time.Second
 // nodeUses asks all data nodes what they hold. failed says which ones did not report it, and why.
 func nodeUses(ctx context.Context, cluster *connect.Connection, t *topology.Topology) (_ ringUse, failed []string, _ error) {
 	nodes := connect.Unanswered[*nodeUse](t, func(n *topology.Node) bool { return n.Role == topology.Data })
-	if err := connect.AskAll(ctx, cluster, nodes, min(cluster.Timeout, useTimeout), askUse); err != nil {
+	if err := connect.AskAll(ctx, cluster, nodes, cluster.TimeoutOr(useTimeout), askUse); err != nil {
 		return nil, nil, err
 	}
 	out := ringUse{}

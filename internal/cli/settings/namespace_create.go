@@ -127,7 +127,7 @@ func refuseToHide(ctx context.Context, cluster *connect.Connection, name string)
 	if err != nil || t.Namespace(name) != nil || !database.In(t.Namespace(t.Database0())) {
 		return err
 	}
-	c, err := cluster.OpenClient(ctx, 5*time.Second)
+	c, err := cluster.OpenClient(ctx, cluster.Timeout)
 	if err != nil {
 		return nil // the orchestrators can create a namespace while the nodes are down
 	}

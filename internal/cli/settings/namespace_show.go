@@ -60,7 +60,7 @@ func sizesOf(ctx context.Context, cluster *connect.Connection, t *topology.Topol
 		counted []*adminv1.NamespaceUse
 	}
 	nodes := connect.Unanswered[held](t, func(n *topology.Node) bool { return n.Role == topology.Data })
-	err := connect.AskAll(ctx, cluster, nodes, sizeTimeout, func(ctx context.Context, cc *grpc.ClientConn) (held, error) {
+	err := connect.AskAll(ctx, cluster, nodes, cluster.TimeoutOr(sizeTimeout), func(ctx context.Context, cc *grpc.ClientConn) (held, error) {
 		use, err := adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
 		if err != nil {
 			return held{}, err
