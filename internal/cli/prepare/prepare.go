@@ -26,7 +26,7 @@ import (
 const contextName = "production"
 
 func ClusterPrepare(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	d, name := &directory{}, ""
+	d, name, isNew := &directory{}, "", false
 	cmd := &cobra.Command{
 		Use: "prepare [HOST...]", Short: "Write the settings, certificates and keys for the machines of a new cluster",
 		Long: `Writes a directory for each host, with its settings, its certificate and a script that installs and
@@ -35,14 +35,27 @@ serves gRPC, Redis and HTTP. It begins with the user admin, for whom the context
 saved, and the user app, who may read and write the namespace default.
 
 Run again with another host, it adds that one. It replaces no file, so you can edit the settings;
-only --renew replaces the certificates. Keep the directory secret: it has the keys of the cluster.`,
-		Example: `  kvctl cluster prepare kv1 kv2 kv3 --name kv.example.com
-  kvctl cluster prepare kv4
-  kvctl cluster prepare --renew`,
+only --renew replaces the certificates. Keep the directory secret: it has the keys of the cluster.
+
+Later runs need the same --dir. If your contexts show that you have a cluster, a directory without
+one is refused, unless --new asks for a second cluster.`,
+		Example: `  kvctl cluster prepare kv1 kv2 kv3 --name kv.example.com --dir ~/cluster
+  kvctl cluster prepare kv4 --dir ~/cluster
+  kvctl cluster prepare --renew --dir ~/cluster
+  kvctl cluster prepare test1 --new --dir ~/test-cluster`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(_ *cobra.Command, hosts []string) error {
 			if err := d.load(); err != nil {
 				return err
+			}
+			hosts = display.Convert(hosts, strings.ToLower)
+			switch founding := d.Founders == 0; {
+			case isNew && !founding:
+				return terminal.Usagef("the directory %s already has a cluster: leave --new out, or name another directory with --dir", d.path)
+			case founding && !isNew:
+				if err := refuseSecondCluster(cluster.Config, d, hosts); err != nil {
+					return err
+				}
 			}
 			added, err := d.add(hosts, name)
 			if err == nil {
@@ -57,6 +70,8 @@ only --renew replaces the certificates. Keep the directory secret: it has the ke
 	cmd.Flags().StringVar(&d.path, "dir", "cluster", "directory for the files")
 	cmd.Flags().StringVar(&name, "name", "", "host name that all certificates share, for applications (default kvasir)")
 	cmd.Flags().BoolVar(&d.renew, "renew", false, "issue all certificates again, for another year")
+	cmd.Flags().BoolVar(&isNew, "new", false, "prepare a second cluster, with a certificate authority and keys of its own")
+	terminal.Excludes(cmd, "new", "renew")
 	return cmd
 }
 
@@ -64,7 +79,7 @@ var hostName = regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?$`)
 
 // add adds hosts to the plan, and returns those that are new.
 func (d *directory) add(hosts []string, name string) (added []string, _ error) {
-	hosts, name = display.Convert(hosts, strings.ToLower), strings.ToLower(name)
+	name = strings.ToLower(name)
 	for _, host := range append(slices.Clone(hosts), cmp.Or(name, defaultName)) {
 		if !hostName.MatchString(host) && net.ParseIP(host) == nil {
 			return nil, terminal.Usagef("%q is no host name or IP address: name each host by itself, without a user or a port", host)
@@ -122,15 +137,22 @@ func (d *directory) print(term *terminal.Terminal, added []string, noContext err
 	if d.renew || len(added) == 0 {
 		changed = d.Hosts
 	}
+	destination := "$host:"
+	if slices.ContainsFunc(changed, func(host string) bool { return strings.Contains(host, ":") }) {
+		destination = `"[$host]:"` // scp needs the brackets around an IPv6 address, and accepts them around any host
+	}
 	doc := display.Object{"dir", d.path, "hosts", d.Hosts, "added", append([]string{}, added...), "name", d.Name, "ca", d.administrator.CA, "redis_url", redis.String()}
 	return term.Print(doc, func(w io.Writer) {
+		if founding {
+			fmt.Fprintln(w, "Prepared a new cluster, with a certificate authority of its own.")
+		}
 		fmt.Fprintf(w, `%s has the files for %s. Keep it secret, and keep a copy.
 
 Install and start. Beside the package kvasir (deb or rpm), run:
-  for host in %s; do scp -r %s/$host kvasir[_-][0-9]* $host: && ssh -t $host sudo sh $host/install.sh; done
+  for host in %s; do scp -r %s/$host kvasir[_-][0-9]* %s && ssh -t $host sudo sh $host/install.sh; done
 Then:
   kvctl health
-`, d.path, strings.Join(d.Hosts, ", "), strings.Join(changed, " "), parse.ShellWord(filepath.Join(d.path, hostsDir)))
+`, d.path, strings.Join(d.Hosts, ", "), strings.Join(changed, " "), parse.ShellWord(filepath.Join(d.path, hostsDir)), destination)
 		if !founding && len(added) > 0 {
 			fmt.Fprintf(w, "  kvctl ring apply --add %s --wait\n", strings.Join(display.Convert(added, d.nodeOf), ","))
 		}

@@ -72,3 +72,48 @@ func TestPrepare(t *testing.T) {
 	}
 	run("prepare kv5").Want(t, 1, "gossip.key", "restore it")
 }
+
+// A second cluster needs --new, wherever the command is typed and whatever the first cluster's context is called.
+func TestNoSecondClusterByAccident(t *testing.T) {
+	first, config := filepath.Join(t.TempDir(), "cluster"), t.TempDir()
+	run := func(line string) clitest.Ran {
+		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields(line)...)
+	}
+	run("cluster prepare kv1 kv2 kv3 --dir "+first).Want(t, 0, "a new cluster")
+	elsewhere := t.TempDir()
+	t.Chdir(elsewhere)
+	for _, args := range []string{"kv4", "--renew", "kv1 kv2 kv3 --renew", "kv1 kv2 kv3", "kv4 --dir clustr"} {
+		run("cluster prepare "+args).Want(t, 2, "nothing was written", "--dir "+first, "--new")
+	}
+	run("cluster prepare kv4 --new --dir "+first).Want(t, 2, "already has a cluster")
+	admin := first + "/tls/client/admin/"
+	run("context add shop --endpoints kv1:7400 --tls-cert "+admin+"kvasir.pem --tls-key "+admin+"kvasir.key --tls-ca "+admin+"ca.pem").Want(t, 0)
+	run("context rm production").Want(t, 0)
+	run("cluster prepare kv4").Want(t, 2, "context shop", "--dir "+first)
+	if files := filesOf(t, elsewhere); len(files) > 0 {
+		t.Errorf("refused commands have written %d files", len(files))
+	}
+	run("cluster prepare test1 --new").Want(t, 0, "a new cluster")
+	run("cluster prepare test2").Want(t, 0, "ring apply --add node2")
+}
+
+// If the directory is lost, a further host must not get the keys of another cluster. To start over with the same hosts is possible.
+func TestPrepareAfterTheDirectoryIsLost(t *testing.T) {
+	dir, config := filepath.Join(t.TempDir(), "cluster"), t.TempDir()
+	run := func(args string) clitest.Ran {
+		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields("cluster prepare --dir "+dir+" "+args)...)
+	}
+	run("kv1 kv2 kv3").Want(t, 0)
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range []string{"kv4", "kv1 kv2 kv3 kv4", "kv1 kv2 kv3 --renew"} {
+		run(args).Want(t, 2, "context production", "your copy", "--new")
+	}
+	run("kv1 kv2 kv3").Want(t, 0, "a new cluster")
+}
+
+// scp takes everything after the first colon for a path, unless the host is in brackets.
+func TestPrepareIPv6(t *testing.T) {
+	clitest.Run(t, func(*cli.App) {}, "cluster", "prepare", "--dir", t.TempDir(), "kv1", "2001:db8::2").Want(t, 0, ` "[$host]:" && ssh -t $host `)
+}
