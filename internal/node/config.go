@@ -67,10 +67,10 @@ type Config struct {
 	DrainTimeout   time.Duration `yaml:"drain_timeout" help:"how long a stop waits for requests"`
 	ReadyWhen      string        `yaml:"ready_when,omitempty" help:"when /readyz answers 200 after a start: serving, or caught_up: once the node also has what it missed"`
 	OnRemoved      string        `yaml:"on_removed,omitempty" help:"what a node does that the cluster has removed: exit at its next start, or start_over with an empty data directory"`
-	UnaskedLabels  string        `yaml:"unasked_labels,omitempty" help:"whether older clients get labels in the place of collections, which they may take for values: on, or off for an error; by default only their backups fail"`
+	UnaskedLabels  string        `yaml:"unasked_labels,omitempty" onoff:"true" help:"whether older clients get labels in the place of collections, which they may take for values: on, or off for an error; by default only their backups fail"`
 	// TLS names three PEM files, or none. It protects gRPC and Raft. Gossip is protected by GossipKey.
 	TLS           secure.TLSFiles `yaml:"tls"`
-	AdminTLS      string          `yaml:"admin_tls,omitempty" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: everybody gets everything"`
+	AdminTLS      string          `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: everybody gets everything"`
 	BackupKeyFile string          `yaml:"backup_key_file,omitempty" help:"file with the key of kvctl backup key, by which regular backups are encrypted; the same on every node"`
 	GossipKey     string          `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
 

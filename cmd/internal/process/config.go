@@ -33,6 +33,8 @@ type field struct {
 	value     reflect.Value
 	// number is set for a text that stands for a number, such as a percentage. A file may then contain a number.
 	number bool
+	// onOff is set for a text that can be on or off. It may then be written as true or false.
+	onOff bool
 	// mayBeEmpty is set if an empty text is a value of the setting.
 	mayBeEmpty bool
 	// optional settings are printed only if they are set.
@@ -59,7 +61,7 @@ func fields(v reflect.Value, prefix string) []field {
 			out = append(out, fields(v.Field(i), prefix+name+".")...)
 		default:
 			out = append(out, field{
-				key: prefix + name, help: f.Tag.Get("help"), value: v.Field(i),
+				key: prefix + name, help: f.Tag.Get("help"), value: v.Field(i), onOff: f.Tag.Get("onoff") != "",
 				number: f.Tag.Get("number") != "", mayBeEmpty: f.Tag.Get("empty") != "" || f.Type.Kind() == reflect.Slice || f.Type.Kind() == reflect.String && v.Field(i).IsZero(), optional: opts == "omitempty",
 			})
 		}
@@ -77,7 +79,7 @@ func clusterFields(s *topology.Settings, prefix string) (out []field) {
 		}
 		v := reflect.New(reflect.TypeOf(value)).Elem()
 		v.Set(reflect.ValueOf(value))
-		out = append(out, field{key: prefix + k.Name, help: k.Help, value: v, number: v.Kind() == reflect.String, found: func(value any) error { return k.Found(s, value) }})
+		out = append(out, field{key: prefix + k.Name, help: k.Help, value: v, onOff: k.TakesBooleans(), number: v.Kind() == reflect.String, found: func(value any) error { return k.Found(s, value) }})
 	}
 	return out
 }
@@ -168,6 +170,8 @@ func normalize(k *koanf.Koanf, all []field) error {
 		switch v := reflect.ValueOf(given); {
 		case isList:
 			plain = trimmed(list)
+		case f.onOff && (isText || v.Kind() == reflect.Bool):
+			plain = parse.OnOff(fmt.Sprint(given))
 		case isText:
 			plain, err = f.plain(text)
 		case f.number && v.CanInt():

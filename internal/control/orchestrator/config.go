@@ -77,7 +77,7 @@ type Config struct {
 	// own.
 	TLS secure.TLSFiles `yaml:"tls"`
 	// AdminTLS is on or off. Default off.
-	AdminTLS string `yaml:"admin_tls,omitempty" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: everybody gets everything"`
+	AdminTLS string `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: everybody gets everything"`
 	// GossipKey encrypts gossip: 16, 24 or 32 bytes in base64, the same on all processes.
 	GossipKey string `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
 

@@ -22,6 +22,8 @@ type form struct {
 	valid func(reflect.Value) bool
 	// want describes the valid values.
 	want string
+	// onOff is set if off is one of the values. Then false stands for off, and true for on.
+	onOff bool
 }
 
 // formOf makes a form of functions for a type that the type of the setting can be converted to.
@@ -39,6 +41,14 @@ func formOf[T any](write func(T) string, read func(string) (T, error), valid fun
 		valid: func(v reflect.Value) bool { return valid(value(v)) },
 		want:  want,
 	}
+}
+
+// withBooleans returns a form that also reads true and false.
+func (f form) withBooleans() form {
+	read := f.read
+	f.read = func(text string, to reflect.Value) error { return read(parse.OnOff(text), to) }
+	f.onOff = true
+	return f
 }
 
 // anything is valid.
@@ -90,13 +100,13 @@ func target(write func(float64) string, read func(string) (float64, error)) form
 			return 0, fmt.Errorf("a target of 0 is not possible: write more, or %s", off)
 		}
 		return f, nil
-	}, anything, "")
+	}, anything, "").withBooleans()
 }
 
 // choice is one of several values.
 func choice[T comparable](want string, all ...T) form {
 	write := func(v T) string { return fmt.Sprint(v) }
-	return formOf(write, func(s string) (none T, _ error) {
+	f := formOf(write, func(s string) (none T, _ error) {
 		var names []string
 		for _, v := range all {
 			if write(v) == s {
@@ -106,6 +116,10 @@ func choice[T comparable](want string, all ...T) form {
 		}
 		return none, fmt.Errorf("write %s", strings.Join(names, " or "))
 	}, func(v T) bool { return slices.Contains(all, v) }, want)
+	if slices.ContainsFunc(all, func(v T) bool { return write(v) == off }) {
+		return f.withBooleans()
+	}
+	return f
 }
 
 func writeSpan(d time.Duration) string {

@@ -143,6 +143,9 @@ func (k *Setting) Found(s *Settings, value any) error {
 	return k.form.read(text, k.in(s))
 }
 
+// TakesBooleans reports whether off is a value of the setting, for which false may be written.
+func (k *Setting) TakesBooleans() bool { return k.form.onOff }
+
 // Values returns all settings by name, as With takes them.
 func (s Settings) Values() map[string]string {
 	out := map[string]string{}

@@ -18,7 +18,7 @@ type AuditSettings struct {
 	FileBytes int64 `yaml:"file_bytes" help:"size at which the audit log continues in a new file"`
 	Files     int   `yaml:"files" help:"how many files of the audit log are kept, with the present one"`
 	// Keys is on or off.
-	Keys string `yaml:"keys" help:"on: for namespaces whose reads or writes are audited, the log has a line for each request, with its keys; off: it counts equal requests"`
+	Keys string `yaml:"keys" onoff:"true" help:"on: for namespaces whose reads or writes are audited, the log has a line for each request, with its keys; off: it counts equal requests"`
 }
 
 // DefaultAudit is the default.
