@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/sys/onceflag"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
@@ -162,20 +163,6 @@ conflict, 6 not allowed. Data goes to stdout, everything else to stderr.`,
 	return root
 }
 
-// onceFlag is a flag that selects keys. Of other flags the last value counts, but two prefixes read as both.
-type onceFlag struct {
-	pflag.Value
-	given bool
-}
-
-func (f *onceFlag) Set(s string) error {
-	if f.given && s != f.String() {
-		return errors.New("the flag is given twice: run the command once for each value")
-	}
-	f.given = true
-	return f.Value.Set(s)
-}
-
 // wire gives a command and those below it what all commands have in common.
 func (a *App) wire(cmd *cobra.Command, term *terminal.Terminal, cluster *connect.Connection) {
 	for _, sub := range cmd.Commands() {
@@ -189,11 +176,8 @@ func (a *App) wire(cmd *cobra.Command, term *terminal.Terminal, cluster *connect
 	if cmd.Args == nil {
 		cmd.Args = terminal.ArgsOf(cmd.Use)
 	}
-	for _, name := range []string{"prefix", "start", "end"} {
-		if flag := cmd.Flags().Lookup(name); flag != nil {
-			flag.Value = &onceFlag{Value: flag.Value}
-		}
-	}
+	onceflag.Enforce(cmd.Flags())
+	onceflag.Enforce(cmd.PersistentFlags())
 	if a.completing {
 		complete(cmd, cluster)
 	}
@@ -224,6 +208,9 @@ func badFlag(cmd *cobra.Command, args []string, err error) error {
 	}
 	if isUnknown {
 		return habits.UnknownFlag(cmd, err, unknown)
+	}
+	if repeated, ok := errors.AsType[*onceflag.RepeatedError](err); ok {
+		return repeated
 	}
 	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		return badValueError{bad}

@@ -402,3 +402,18 @@ func TestClusterSettings(t *testing.T) {
 		}
 	}
 }
+
+func TestRepeatedFlags(t *testing.T) {
+	for flag, values := range map[string][2]string{
+		"name": {"secret1", "secret2"}, "count": {"2", "3"}, "wait": {"1s", "2s"}, "cache_bytes": {"1MiB", "2MiB"}, "tls.cert": {"a", "b"}, "config": {"a", "b"},
+	} {
+		_, code, _, stderr := run(t, "", nil, "--"+flag, values[0], "--"+flag, values[1])
+		if code != 2 || !strings.Contains(stderr, "--"+flag+" is given twice") || strings.Contains(stderr, "secret") {
+			t.Errorf("--%s: exit code %d: %s", flag, code, stderr)
+		}
+	}
+	cfg, code, _, stderr := run(t, "", nil, "--list", "x", "--list", "y,z", "--wait", "60s", "--wait", "60s")
+	if code != 0 || !slices.Equal(cfg.List, []string{"x", "y", "z"}) || cfg.Wait != time.Minute {
+		t.Errorf("exit code %d, %+v: %s", code, cfg, stderr)
+	}
+}

@@ -24,6 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
 	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/onceflag"
 )
 
 // Program is a server program with a configuration of type C, whose fields have the tags yaml and help.
@@ -104,18 +105,24 @@ func (p Program[C]) command(stdout, stderr io.Writer, environ func() []string) *
 		Long: fmt.Sprintf(`%[1]s.
 
 Settings come from --config, then from environment variables (%[2]sDATA_DIR for
-data_dir, %[2]sLOG__LEVEL for log.level), then from flags; the last one wins.
+data_dir, %[2]sLOG__LEVEL for log.level), then from flags, which win.
 An empty variable counts as not set, unless its setting may be empty. Only the
 file can contain lists of tables. Unknown settings and flags are refused,
 unknown environment variables are ignored with a warning.`, p.Short, p.EnvPrefix),
 	}
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return badInput{err} })
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error {
+		if repeated, ok := errors.AsType[*onceflag.RepeatedError](err); ok {
+			err = repeated // without the value, which may be a key
+		}
+		return badInput{err}
+	})
 	flags := root.PersistentFlags()
 	flags.SortFlags = false
 	flags.StringVar(&path, "config", "", "YAML file with settings")
 	addFlags(flags, &defaults)
+	onceflag.Enforce(flags)
 	readUnchecked := func() (s settings[C], err error) {
 		s.cfg = p.Defaults()
 		if s.warnings, err = load(&s.cfg, path, p.EnvPrefix, environ, flags); err != nil {

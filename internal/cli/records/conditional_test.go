@@ -119,11 +119,11 @@ func testFlagsAreNotIgnored(t *testing.T, f *clitest.Cluster) {
 	for command, says := range map[string]string{
 		"put k v -n accounts --if-version 0.0@0": "--if-absent", "del k -n accounts --if-version 0.0@0": "--if-absent", "get k --replica=": "--replica is empty",
 		"del --prefix a --prefix b --yes": "given twice", "scan --prefix a --prefix b": "given twice", "export --prefix a --prefix b": "given twice",
-		"scan --start a --start b": "given twice",
+		"scan --start a --start b": "given twice", "scan -n nowhere -n accounts": "given twice",
 	} {
 		f.Run(strings.Fields(command)...).Want(t, terminal.ExitUsage, says)
 	}
-	f.Run("scan", "--prefix", "a", "--prefix", "a", "-n", "nowhere", "-n", "accounts").Want(t, 0)
+	f.Run("scan", "--prefix", "a", "--prefix", "a", "-n", "accounts").Want(t, 0)
 }
 
 // If a lock can no longer be renewed, the command is ended and the exit code says so, whatever the reason is.

@@ -53,6 +53,14 @@ func (f *EndpointsFlag) Set(s string) error {
 	return nil
 }
 
+// Append, Replace and GetSlice implement pflag.SliceValue, by which a flag is known to keep all of its values.
+func (f *EndpointsFlag) Append(s string) error { return f.Set(s) }
+func (f *EndpointsFlag) GetSlice() []string    { return *f.Target }
+func (f *EndpointsFlag) Replace(all []string) error {
+	*f.Target = all
+	return nil
+}
+
 // QuorumFlag is a count, a percentage, one, quorum or all.
 func QuorumFlag(target *string) pflag.Value {
 	return Parsed(target, "quorum", func(s string) (string, error) {
