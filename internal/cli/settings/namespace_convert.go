@@ -74,6 +74,9 @@ func (c *conversion) run(ctx context.Context, others *adminv1.UpdateNamespaceReq
 	}
 	f := c.newForecast(ctx)
 	if dryRun {
+		if err := c.setOthers(ctx, others); err != nil { // it has no settings then, and only checks --if-changed-epoch
+			return err
+		}
 		return f.print(ctx)
 	}
 	if c.t.Replacement(c.old.ID) == nil { // otherwise the command only waits for the conversion that is running
@@ -81,19 +84,14 @@ func (c *conversion) run(ctx context.Context, others *adminv1.UpdateNamespaceReq
 			return err
 		}
 	}
-	if others.GetIfChangedEpoch() != 0 || proto.Size(others.GetSettings()) > 0 {
-		if _, err := c.cluster.Leader().UpdateNamespace(ctx, others); err != nil {
-			return err
-		}
+	if err := c.setOthers(ctx, others); err != nil {
+		return err
 	}
 	for _, warning := range f.changes() {
 		c.term.Warn("%s", warning)
 	}
 	c.request.DryRun, c.request.TotalBytes, c.request.Feed = false, f.bytes, c.redis && others.GetSettings().FeedMs == nil
 	resp, err := c.cluster.Leader().ConvertNamespace(ctx, &c.request)
-	if err != nil && proto.Size(others.GetSettings()) > 0 {
-		return terminal.Reworded(err, "the other settings of namespace %s were changed, but the conversion has met an error: %s", c.old.Name, err)
-	}
 	if err != nil || resp.GetOperation() == nil { // another command has been faster
 		return err
 	}
@@ -103,6 +101,15 @@ func (c *conversion) run(ctx context.Context, others *adminv1.UpdateNamespaceReq
 		return err
 	}
 	return c.awaitNodes(ctx)
+}
+
+// setOthers changes the settings that need no conversion. It comes after all checks, so that a refused command changes nothing.
+func (c *conversion) setOthers(ctx context.Context, others *adminv1.UpdateNamespaceRequest) error {
+	if others.GetIfChangedEpoch() == 0 && proto.Size(others.GetSettings()) == 0 {
+		return nil
+	}
+	_, err := c.cluster.Leader().UpdateNamespace(ctx, others)
+	return err
 }
 
 // awaitAsManager waits for the end without the right to see operations.
