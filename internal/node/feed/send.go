@@ -75,8 +75,7 @@ func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 	}
 	if w.due || w.last == 0 || time.Since(w.sent) > heartbeat {
 		t.watermark, t.allRead = min(t.watermark, w.until), min(t.allRead, w.until)
-		resp.Watermark = &kvv1.Watermark{Token: t.encode(), Timestamp: uint64(t.watermark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.watermark+1).Millis()-1))), Stalled: why}
-		resp.Watermark.Now = uint64(w.now())
+		resp.Watermark = w.watermarkAt(t, why)
 	}
 	if len(w.changes) == 0 && resp.Watermark == nil {
 		return nil
@@ -93,11 +92,31 @@ func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 	return w.failIfStalled(stalled)
 }
 
-// flushOpen is flush within a large program.
+func (w *watch) watermarkAt(t resumeToken, stalled string) *kvv1.Watermark {
+	return &kvv1.Watermark{
+		Token: t.encode(), Timestamp: uint64(t.watermark), TimeMs: uint64(w.cfg.Clock.ForClients(max(0, (t.watermark+1).Millis()-1))), Stalled: stalled, Now: uint64(w.now()),
+	}
+}
+
+// flushOpen is flush within a large program. It first sends the watermark right before that program. If large programs follow each other
+// closely, no flush ever falls between two of them, and the consumer would get no watermark at all.
 func (w *watch) flushOpen(stalled string) error {
 	if stalled == "" {
 		w.moved = time.Now()
 	}
+	t := w.resumeToken
+	t.position = w.spans.before()
+	if t.watermark > w.last && t.watermark >= w.spans.from.watermark && !mutant.On("no-watermark-between-programs") {
+		rest := w.changes[w.spans.earlier:]
+		w.changes = w.changes[:w.spans.earlier:w.spans.earlier]
+		watermark := w.watermarkAt(t, stalled)
+		if err := w.send(&kvv1.WatchResponse{Watermark: watermark}); err != nil {
+			return err
+		}
+		w.changes, w.last, w.sent = rest, t.watermark, time.Now()
+		w.updateStatus(func(s *kvv1.WatchStatus) { s.WatermarkMs, w.status.watermark = watermark.TimeMs, t.watermark })
+	}
+	w.spans.earlier = 0
 	if len(w.changes) > 0 {
 		if err := w.send(&kvv1.WatchResponse{}); err != nil {
 			return err

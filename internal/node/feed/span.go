@@ -22,6 +22,8 @@ type spans struct {
 	held  map[string]bool
 	first *change
 	from  position
+	// earlier is how many of the watch's unsent changes precede first.
+	earlier int
 	// skipped is set if other changes were left out meanwhile. late are those that no reader would repeat.
 	skipped bool
 	late    []*change
@@ -30,6 +32,12 @@ type spans struct {
 }
 
 func (s *spans) open() bool { return len(s.held) > 0 }
+
+// before returns the position right before the programs that hold locks.
+// REQUIRES: s.open().
+func (s *spans) before() position {
+	return position{watermark: s.first.at - 1, allRead: min(s.from.allRead, s.first.at-1), baseline: s.from.baseline}
+}
 
 // ended reports whether the watch has delivered all that it was asked for.
 func (w *watch) ended() bool { return w.watermark >= w.until && !w.spans.open() }
@@ -50,7 +58,11 @@ func (w *watch) addAll(changes []*change) (rewound bool) {
 		for n < len(changes) && changes[n].at == changes[0].at {
 			n++
 		}
-		if w.addTogether(changes[:n]); wasOpen && !s.open() {
+		if !wasOpen {
+			s.earlier = len(w.changes)
+		}
+		w.addTogether(changes[:n])
+		if wasOpen && !s.open() {
 			for _, c := range s.late {
 				w.add(c)
 			}

@@ -185,6 +185,36 @@ func TestAConversionEndsAmongFrequentRenames(t *testing.T) {
 	})
 }
 
+// Each command locks its partition for seconds, and the next one follows at once.
+func TestAConversionEndsAmongLargeCommands(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --redis")
+		c.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return 100 * time.Millisecond, 0 })
+		const large = "redis.call('INCR', KEYS[1]) return string.rep('x', 1100000)" // its reply exceeds a round
+		var counted atomic.Int64
+		var stops []func()
+		for _, node := range c.nodes() {
+			conn := c.Redis(node)
+			defer conn.Close()
+			stops = append(stops, keepDoing(0, func(int) {
+				reply, err := conn.Do("EVAL", large, "1", "{a}n")
+				if err != nil || reply[0] != '$' {
+					t.Errorf("%.200q, %v", reply, err)
+					time.Sleep(time.Second)
+				}
+				counted.Add(1)
+			}))
+			defer stops[len(stops)-1]()
+		}
+		c.do("namespace set default --partition tag --observe 1s --wait=false")
+		c.awaitOperation()
+		for _, stop := range stops {
+			stop()
+		}
+		c.redis("GET {a}n", fmt.Sprintf("\r\n%d\r\n", counted.Load()))
+	})
+}
+
 // A write waits in a node that is paused, while its client repeats it at another node, and writes again.
 func TestAWriteThatIsLateStaysOutAfterAConversion(t *testing.T) {
 	for _, flags := range []string{"--redis", "--conditional"} {
