@@ -25,6 +25,8 @@ const (
 	relaxInterval = 10 * time.Second
 	relaxFactor   = 1.25
 	unusedShare   = 0.25
+	// leastHalvedRate is so low that it cannot be why a switch runs out of time. The cause is then long commands, which need a longer hold.
+	leastHalvedRate = 50
 	// maxHistory is an hour of samples.
 	maxHistory = 3600
 )
@@ -101,7 +103,7 @@ func (g *governor) halve(now time.Time) {
 	if g.rate > 0 {
 		present = min(present, g.rate)
 	}
-	if present > 0 {
+	if present/2 >= leastHalvedRate {
 		g.set(now, present/2)
 	}
 }

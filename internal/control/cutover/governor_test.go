@@ -86,3 +86,16 @@ func TestAHoldGrowsUntilTheLongestCommandFits(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedSwitchesDoNotStarveWriters(t *testing.T) {
+	var g governor
+	m := &copierModel{capacity: 1000, offered: 600}
+	for range 100 {
+		s := m.second(g.rate, false)
+		g.observe(s)
+		g.halve(s.at)
+	}
+	if g.rate < leastHalvedRate || g.rate >= 2*leastHalvedRate {
+		t.Errorf("writes are limited to %.0f", g.rate)
+	}
+}
