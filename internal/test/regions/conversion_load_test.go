@@ -185,33 +185,71 @@ func TestAConversionEndsAmongFrequentRenames(t *testing.T) {
 	})
 }
 
-// Each command locks its partition for seconds, and the next one follows at once.
-func TestAConversionEndsAmongLargeCommands(t *testing.T) {
-	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
-		c.do("namespace set default --redis")
-		c.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return 100 * time.Millisecond, 0 })
-		const large = "redis.call('INCR', KEYS[1]) return string.rep('x', 1100000)" // its reply exceeds a round
-		var counted atomic.Int64
-		var stops []func()
-		for _, node := range c.nodes() {
-			conn := c.Redis(node)
-			defer conn.Close()
-			stops = append(stops, keepDoing(0, func(int) {
-				reply, err := conn.Do("EVAL", large, "1", "{a}n")
-				if err != nil || reply[0] != '$' {
-					t.Errorf("%.200q, %v", reply, err)
-					time.Sleep(time.Second)
-				}
-				counted.Add(1)
-			}))
-			defer stops[len(stops)-1]()
-		}
-		c.do("namespace set default --partition tag --observe 1s --wait=false")
-		c.awaitOperation()
+// keepLocking has some clients send commands that lock their partition, one right after the other. Each increments {a}m and {a}n. The result
+// stops them, and returns how many there were.
+func (c *cluster) keepLocking(clients int, latency time.Duration) (stop func() int64) {
+	const large = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) return string.rep('x', 1100000)" // its reply exceeds a round
+	c.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return latency, 0 })
+	var counted atomic.Int64
+	var stops []func()
+	for range clients {
+		conn := c.Redis("node1")
+		stops = append(stops, keepDoing(0, func(int) {
+			if reply, err := conn.Do("EVAL", large, "2", "{a}m", "{a}n"); err != nil || reply[0] != '$' {
+				c.t.Errorf("%.400q, %v", reply, err)
+				time.Sleep(time.Second)
+			}
+			counted.Add(1)
+		}), func() { conn.Close() })
+	}
+	return func() int64 {
 		for _, stop := range stops {
 			stop()
 		}
-		c.redis("GET {a}n", fmt.Sprintf("\r\n%d\r\n", counted.Load()))
+		return counted.Load()
+	}
+}
+
+func TestAConversionEndsAmongLargeCommands(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --redis")
+		stop := c.keepLocking(1, 100*time.Millisecond)
+		defer stop()
+		c.do("namespace set default --partition tag --observe 1s --wait=false")
+		c.awaitOperation()
+		c.redis("GET {a}n", fmt.Sprintf("\r\n%d\r\n", stop()))
+	})
+}
+
+// The watch begins again at each of its watermarks. It must get every command whole, and never more than a few between two watermarks.
+func TestWatermarksFallBetweenLargeCommands(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --redis")
+		time.Sleep(10 * time.Second) // the feed begins some seconds after the switch
+		from, counts, atWatermark := client.FromTime(time.Now()), map[string]int{}, 0
+		stop := c.keepLocking(2, 30*time.Millisecond)
+		defer stop()
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		for atWatermark < 30 && !t.Failed() {
+			for change, err := range c.client.Watch(ctx, client.Range{}, from, client.InOrder(), client.NoList()) {
+				if err != nil {
+					t.Fatal(err)
+				}
+				if change.Kind == client.Stored {
+					counts[string(change.Key)]++
+					if string(change.Value) != fmt.Sprint(counts[string(change.Key)]) {
+						t.Errorf("change %d of %s has the value %s", counts[string(change.Key)], change.Key, change.Value)
+					}
+				} else if change.Kind == client.Watermark && counts["{a}m"]+counts["{a}n"] > 2*atWatermark {
+					if counts["{a}m"] != counts["{a}n"] || counts["{a}n"] > atWatermark+2 {
+						t.Errorf("after a watermark at command %d, the next one comes at %v", atWatermark, counts)
+					}
+					from, atWatermark = client.From(change.Token), counts["{a}n"]
+					break
+				}
+			}
+		}
 	})
 }
 
