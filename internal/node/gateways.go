@@ -94,7 +94,7 @@ func (n *Node) startGateways() {
 			Client: g.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 			MemoryBytes: n.cfg.MemoryBytes, Lookups: &g.lookups, Roster: g.roster, SharesReads: n.coordinator.SharesReads, SlowLog: n.slowLog, Quota: n.quota,
-			Crossings: &g.crossings,
+			Crossings: &g.crossings, AwaitThrottle: n.coordinator.AwaitThrottle,
 		}).Serve, g.redisListener)
 	}
 	if g.httpListener != nil {

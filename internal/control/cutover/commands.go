@@ -104,6 +104,7 @@ func Convert(s *clusterstate.State, r *adminv1.ConvertNamespaceRequest) (*topolo
 		Namespace: old.ID, FromFeed: old.Feed, TargetFeed: wanted.Feed, TotalBytes: r.GetTotalBytes(),
 	}
 	cmd := newCommand(s, name, "begun: "+op.Title).create(t.NewReplacement(&old, &wanted))
+	cmd.Level = uint32(topology.LevelPinned)
 	old.Feed = old.Feed.ForCopier()
 	start := &topologyv1.Mutation_StartOperation{StartOperation: &topologyv1.StartOperation{Operation: op.Proto()}}
 	return cmd.update(old).with(&topologyv1.Mutation{Kind: start}).Command, wanted, nil

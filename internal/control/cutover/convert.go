@@ -67,8 +67,8 @@ func (j *job) fillAndSwitch(ctx context.Context) (err error) {
 	}
 	defer func() { err = c.close(err) }()
 	j.waitFor("")
-	overruns := make(chan struct{}, 1)
-	c.running.Go(func() { c.throttle(overruns) })
+	behind := make(chan struct{}, 1)
+	c.running.Go(func() { c.throttle(behind) })
 	for to := (&converted{copier: c}); ; {
 		if err := c.awaitMoment(ctx, 0); err != nil {
 			return err
@@ -77,12 +77,14 @@ func (j *job) fillAndSwitch(ctx context.Context) (err error) {
 			return err
 		}
 		j.waitFor(kverror.AsError(err).Message)
-		// While the copier works off a backlog, an attempt fails whatever the present load is.
-		_, overrun := errors.AsType[overrunError](err)
-		if overrun || (errors.Is(err, errBehind) && j.known().lag() <= toleratedLag) {
+		// A hold that is too short has to grow. A copier that cannot catch up with the present also needs fewer writes. While it works off a
+		// backlog, an attempt fails whatever the present load is.
+		if _, overrun := errors.AsType[overrunError](err); overrun {
+			j.overruns++
+		} else if errors.Is(err, errBehind) && j.known().lag() <= toleratedLag {
 			j.overruns++
 			select {
-			case overruns <- struct{}{}:
+			case behind <- struct{}{}:
 			default:
 			}
 		}

@@ -12,8 +12,8 @@ import (
 // governor does not go by the lag. It remembers how much was written when, and so learns how many writes the copier applies in a second.
 
 const (
-	// toleratedLag is up to where a copier keeps up. An idle one is about 5.5 s behind.
-	toleratedLag = 8 * time.Second
+	// toleratedLag is up to where a copier keeps up. An idle one is about 5.5 s behind, and one with distant replicas up to 9 s.
+	toleratedLag = 10 * time.Second
 	// window is the least time over which the copier is measured.
 	window = 2 * time.Second
 	// leastProgress is how far the copier has to get in a window. Less is only the delay of its reports.
@@ -97,7 +97,7 @@ func (g *governor) judge(s copierSample) {
 	}
 }
 
-// halve lowers the rate after an attempt to switch that has run out of time.
+// halve lowers the rate after an attempt to switch in which the copier has not caught up with the present.
 func (g *governor) halve(now time.Time) {
 	present := g.presentRate(now)
 	if g.rate > 0 {

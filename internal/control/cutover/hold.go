@@ -52,7 +52,7 @@ type attempt struct {
 
 var errBehind = errors.New("the copy does not keep up with the writes")
 
-// overrunError is the error of a hold whose time was too short for the requests that were running, or for their changes.
+// overrunError is the error of a hold whose time was, or would be, too short for the requests that were running, or for their changes.
 type overrunError struct{ error }
 
 func (e overrunError) Unwrap() error { return e.error }
@@ -74,19 +74,19 @@ func (j *job) handOver(ctx context.Context, to successor) error {
 		return err
 	}
 	// The first test costs clients nothing. With the last one, the successor has shown that it needs less time than a hold has.
-	tests := []struct {
+	for _, test := range []struct {
 		stage  topology.Cutover
 		age    time.Duration
 		within time.Duration
+		late   error
 	}{
-		{topology.Announced, changelog.ClosedTimestampLag, max(3*time.Second, a.hold)},
-		{topology.Closing, 0, max(maxClosing, a.hold)},
-		{topology.Closing, 0, a.hold},
-	}
-	for _, test := range tests {
+		{topology.Announced, changelog.ClosedTimestampLag, max(3*time.Second, a.hold), errBehind},
+		{topology.Closing, 0, max(maxClosing, a.hold), errBehind},
+		{topology.Closing, 0, a.hold, overrunError{errBehind}},
+	} {
 		now, err := a.enter(ctx, test.stage)
 		if err == nil {
-			err = within(ctx, test.within, errBehind, func(ctx context.Context) error { return to.awaitMoment(ctx, changelog.Before(now, test.age)) })
+			err = within(ctx, test.within, test.late, func(ctx context.Context) error { return to.awaitMoment(ctx, changelog.Before(now, test.age)) })
 		}
 		if err != nil {
 			return err

@@ -317,6 +317,9 @@ type overtaking struct {
 	expired        bool
 	at, checkpoint copierPosition
 	target         joined
+	// appliesAll is set if the copier leaves no change to the scan. began is where it began in the feed. The first change may precede the copy.
+	appliesAll bool
+	began      int8
 }
 
 type changeKind int8
@@ -360,13 +363,21 @@ func (s overtaking) next(without string, yield func(overtaking)) {
 	}
 	step(true, func(n *overtaking) { n.expired = true })
 	step(true, func(n *overtaking) { n.checkpoint = s.at })
-	step(true, func(n *overtaking) { n.at = s.checkpoint })
+	step(true, func(n *overtaking) { n.at, n.began = s.checkpoint, s.checkpoint.fed })
+	step(s == overtaking{}, func(n *overtaking) { n.appliesAll = true })
+	step(s.written == 1 && s.replicas == [3]int8{1, 1, 1} && s.at == copierPosition{} && s.checkpoint == s.at, func(n *overtaking) {
+		n.at.fed, n.checkpoint.fed, n.began = 1, 1, 1
+	})
 	fed, holders := s.at.fed+1, 0
 	for i, has := range s.replicas {
 		step(has < s.written, func(n *overtaking) { n.replicas[i]++ })
 		step(!s.at.scanned, func(n *overtaking) {
 			found := s.live(max(has, s.replicas[(i+1)%len(s.replicas)]))
-			n.at.scanned, n.target = true, s.target.join(joined{found, found})
+			n.at.scanned = true
+			inFeed := found > s.began || without == "only later records are left to the feed"
+			if !inFeed || (!s.appliesAll && without != "nothing is left to both") {
+				n.target = s.target.join(joined{found, found})
+			}
 		})
 		if has >= fed {
 			holders++
@@ -376,7 +387,7 @@ func (s overtaking) next(without string, yield func(overtaking)) {
 		n.at.fed = fed
 		found := []bool{lasting: true, expiring: without == "what expires is applied", deletion: without == "deletions are applied"}[s.kinds[fed]]
 		switch {
-		case found && (!s.at.scanned || without == "only ahead of the scan"):
+		case found && !s.appliesAll && (!s.at.scanned || without == "only ahead of the scan"):
 		case without == "only among joins": // a round does not go back, but its ballot is later than all versions
 			n.target = joined{4, max(fed, s.target.change)}
 		default:
@@ -390,6 +401,6 @@ func TestModelOfChangesAheadOfTheScan(t *testing.T) {
 		return explore(overtaking{}, func(s overtaking, yield func(overtaking)) { s.next(without, yield) }, overtaking.check)
 	}, map[string]string{
 		"only ahead of the scan": differs, "deletions are applied": differs, "what expires is applied": differs, "only among joins": differs,
-		"a majority has what the feed names": differs,
+		"a majority has what the feed names": differs, "only later records are left to the feed": differs, "nothing is left to both": differs,
 	})
 }

@@ -14,8 +14,8 @@ import (
 // throttleInterval is how often the governor decides, and the nodes get its rate. They forget a rate after some seconds.
 const throttleInterval = time.Second
 
-// throttle runs the job's governor until the copier's stream ends. overrun gets a value after each attempt to switch that has run out of time.
-func (c *copier) throttle(overrun <-chan struct{}) {
+// throttle runs the job's governor until the copier's stream ends. behind gets a value when an attempt to switch finds the copier too slow.
+func (c *copier) throttle(behind <-chan struct{}) {
 	conns, counts, g := c.newNodeConns(), map[uint64]uint64{}, &c.governor
 	defer conns.close()
 	defer c.note(func(s *status) { s.writeRate = 0 })
@@ -25,7 +25,7 @@ func (c *copier) throttle(overrun <-chan struct{}) {
 		known := c.known()
 		g.observe(copierSample{at: time.Now(), lag: known.lag(), stalled: known.copier.GetStalled() != "", written: written})
 		select {
-		case <-overrun:
+		case <-behind:
 			g.halve(time.Now())
 		default:
 		}

@@ -70,7 +70,9 @@ func (o *Orchestrator) allHaveLevel(ctx context.Context, t *topology.Topology, c
 	case topology.LevelLimits:
 		what = "limits of namespaces need"
 	case topology.LevelCopier:
-		what = "conversions and standbys need"
+		what = "standbys need"
+	case topology.LevelPinned:
+		what = "conversions need"
 	case topology.LevelReadOnly:
 		what = "read-only namespaces need"
 	}

@@ -31,10 +31,13 @@ const (
 	LevelLimits
 	// LevelCopier: namespaces may be converted, and have standbys.
 	LevelCopier
+	// LevelPinned: transactions name the identifier of their namespace, and forwarded changes their time to start by. Without that, a
+	// conversion can lose writes.
+	LevelPinned
 )
 
 // Supported is the level of this version.
-const Supported = LevelCopier
+const Supported = LevelPinned
 
 // Level returns the least level that these settings need.
 func (s Settings) Level() Level {

@@ -44,6 +44,12 @@ func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.R
 	if len(f.Keys) > txn.MaxKeys {
 		return r, client.Receipt{}, refusal("a transaction can have at most %d keys, unless they share a partition: nothing was written", txn.MaxKeys)
 	}
+	namespaceID := c.namespaceID()
+	if f.Any.Has(engine.Writes) {
+		if err := c.cfg.AwaitThrottle(c.ctx, namespaceID, len(f.Keys), f.Bytes); err != nil {
+			return r, client.Receipt{}, err
+		}
+	}
 	ctx, cancel := context.WithTimeout(c.ctx, conflictTimeout)
 	defer cancel()
 	if f.Any.Has(engine.Writes) {
@@ -53,7 +59,6 @@ func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.R
 		}
 		defer leave()
 	}
-	namespaceID := c.namespaceID()
 	last := &optimisticRows{}
 	tries, age, release := 0, hlc.Timestamp(0), func() {}
 	defer func() { release() }()
@@ -65,7 +70,7 @@ func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.R
 		if _, err := tx.GetAll(ctx, f.Read...); err != nil {
 			return err
 		}
-		rows := &optimisticRows{ctx: ctx, conn: c.conn, tx: tx}
+		rows := &optimisticRows{ctx: ctx, conn: c.conn, tx: tx, keys: len(f.Keys)}
 		rows.readAhead(last.pages)
 		last = rows
 		if r, err = c.executeHere(c.ctx, p, rows); rows.readBytes > 0 { // the pages may be later than their owners
@@ -95,6 +100,8 @@ type optimisticRows struct {
 	*conn
 	ctx context.Context
 	tx  *client.Transaction
+	// keys is how many keys the program declares.
+	keys int
 	// written has the pages that the transaction writes, and nil for those that it deletes.
 	written map[string][]byte
 	// pages are the keys of those that were read, and ahead has those of readAhead.
@@ -159,9 +166,9 @@ func (r *optimisticRows) Put(key, value []byte, expiry engine.Expiry, _ bool) er
 }
 
 func (r *optimisticRows) checkLimits() error {
-	if len(r.written) > crossing.MaxPages || r.readBytes > engine.SmallBytes {
-		return refusal("what spans partitions can read %d MiB of collections and write %d pages of 1 to 4 KiB: "+
-			"nothing was written; give the keys one {tag}, or do it in smaller parts", engine.SmallBytes>>20, crossing.MaxPages)
+	if crossing.ExceedsTransaction(r.keys, len(r.written), r.readBytes) {
+		return refusal("what spans partitions can read %d MiB of collections and write %d pages of 1 to 4 KiB, or %d keys and pages together: "+
+			"nothing was written; give the keys one {tag}, or do it in smaller parts", engine.SmallBytes>>20, crossing.MaxPages, txn.MaxKeys)
 	}
 	return nil
 }

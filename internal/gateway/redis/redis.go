@@ -49,6 +49,8 @@ type Config struct {
 	Run func(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) ([]byte, *kvv1.Receipt, error)
 	// Hold makes other writes of some keys wait for a moment: see coordinator.Hold.
 	Hold func(ctx context.Context, namespace string, keys [][]byte, age *hlc.Timestamp) (release func())
+	// AwaitThrottle is coordinator.Coordinator.AwaitThrottle.
+	AwaitThrottle func(ctx context.Context, namespace uint32, keys, sizeBytes int) error
 	// Cursors has those of SCAN.
 	Cursors *engine.Cursors
 	// Lookups counts the hits and misses of this node.

@@ -11,7 +11,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
@@ -41,7 +40,9 @@ const maxHeld = maxRequests
 func (a *admission) passGate(name string, startBy time.Time) (*topology.Namespace, error) {
 	r, c := a.run, a.run.c
 	t, ns, _ := c.namespace(name) // the request finds out why there is none
-	a.awaitThrottle(ns, startBy)
+	if err := a.awaitThrottle(ns, startBy); err != nil {
+		return nil, err
+	}
 	for {
 		if a.served = &c.gate.unknown; ns != nil {
 			a.served = c.gate.counterOf(ns.Name)
@@ -64,23 +65,6 @@ func (a *admission) passGate(name string, startBy time.Time) (*topology.Namespac
 			return nil, err
 		}
 	}
-}
-
-// awaitThrottle delays a client's write while the copier of its namespace catches up (rule 19). The write does not count as served yet, or a
-// hold would have to wait for it.
-func (a *admission) awaitThrottle(ns *topology.Namespace, startBy time.Time) {
-	if a.op != opPut || a.keys == 0 || ns == nil || !ns.Feed.On() {
-		return
-	}
-	r, c := a.run, a.run.c
-	throttle := &c.cfg.Usage.Of(ns.ID).Throttle
-	if !throttle.IsSet() {
-		return
-	}
-	wait := throttle.Delay(fairshare.Cost(a.keys, a.bytes), time.Until(a.patience(startBy)))
-	c.limited.Add(1)
-	defer c.limited.Add(-1)
-	r.spend(slowlog.Cutover, func() { r.sleep(wait) })
 }
 
 func (a *admission) leaveGate() {

@@ -30,6 +30,8 @@ type demand struct {
 	adds bool
 	// unmetered is set if the rate limit does not apply, because it would break a backup, a watch or a link.
 	unmetered bool
+	// throttled is set if it has been through AwaitThrottle.
+	throttled bool
 	// waitsLater is set if it calls awaitShare itself. A write that has its version is not held to Limits.StartBy: the rest of its wait is
 	// like a delay of the network.
 	waitsLater bool

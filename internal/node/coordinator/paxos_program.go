@@ -72,8 +72,13 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 // how many a client has sent, or 0 for work of the node itself.
 // REQUIRES: the namespace is conditional, and the cluster has topology.LevelFields.
 func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
+	if commands > 0 && !readOnly && ns.Feed.On() {
+		if err := c.AwaitThrottle(ctx, ns.ID, max(commands, len(keys)), len(program)); err != nil {
+			return nil, nil, err
+		}
+	}
 	r := c.ownGoroutine(ctx)
-	a := &admission{demand: demand{op: opPut, verb: "commands", bytes: len(program), adds: !readOnly}, run: r, ctx: ctx, began: time.Now()}
+	a := &admission{demand: demand{op: opPut, verb: "commands", bytes: len(program), adds: !readOnly, throttled: true}, run: r, ctx: ctx, began: time.Now()}
 	if r.extend(); readOnly {
 		a.op = opGet
 	}

@@ -130,6 +130,8 @@ type copier struct {
 	log   *redoLog
 	pages *pageMover
 	pace  pace
+	// began is the watermark from which this term reads the feed.
+	began uint64
 	// aheadMs is the most by which the source's clock was seen to be ahead.
 	aheadMs int64
 

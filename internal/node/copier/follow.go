@@ -136,6 +136,7 @@ func (c *copier) follow(ctx context.Context) error {
 			return err
 		}
 	}
+	c.began = c.at.GetWatermark()
 	group, ctx := errgroup.WithContext(ctx)
 	steps, token := make(chan *step, 2), c.at.GetToken()
 	group.Go(func() error { return c.watch(ctx, token, steps) })
@@ -148,6 +149,8 @@ func (c *copier) follow(ctx context.Context) error {
 			var scan <-chan time.Time
 			if c.scanning() && len(steps) == 0 {
 				scan = time.After(time.Until(c.pace.next))
+			} else if c.scanning() { // changes come first, but some may always be waiting
+				scan = time.After(time.Until(c.pace.next.Add(maxRest)))
 			}
 			select {
 			case <-ctx.Done():
@@ -233,6 +236,11 @@ func (c *copier) scanPage(ctx context.Context) error {
 	for _, r := range records {
 		size += len(r.Key) + len(r.Value)
 	}
+	// A scan that copied and paced new records, too, would never reach the end of keys that are appended faster than that (rule 23).
+	old := slices.DeleteFunc(slices.Clone(records), c.followsBeginning)
+	if !c.Topology().FilledByJoins(c.target) {
+		records = old
+	}
 	if err == nil {
 		err = c.apply(ctx, records, true)
 	}
@@ -246,6 +254,15 @@ func (c *copier) scanPage(ctx context.Context) error {
 		at.ScanToken, at.Records, at.Bytes = next, at.Records+uint64(len(page)), at.Bytes+uint64(size)
 	})
 	c.reached(0)
-	c.pace.note(began, size, c.BytesPerSecond, c.Reads())
+	if 2*len(old) >= len(page) {
+		c.pace.note(began, size, c.BytesPerSecond, c.Reads())
+	} else {
+		c.pace.next = time.Now()
+	}
 	return nil
+}
+
+// followsBeginning reports whether a record was written after this term has begun, so that the feed has it.
+func (c *copier) followsBeginning(r *copied) bool {
+	return r.Timestamp > c.began && !mutant.On("scan-chases-its-end")
 }

@@ -13,8 +13,10 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // keepDoing repeats a function until the result is called.
@@ -95,8 +97,16 @@ func TestAConversionIsRefusedForEachRequestThatWouldFail(t *testing.T) {
 	}{
 		"many keys":    {redis(multi(101, 1)...), "tag", "more than 100 keys). No other partition rule helps"},
 		"large values": {redis(multi(5, 900_000)...), "tag", "too large for a transaction"},
-		"a count":      {redis([]string{"EVAL", "return redis.call('DBSIZE')", "0"}), "tag", "DBSIZE within"},
-		"empty queue":  {redis([]string{"LPOP", "queue"}), "key", "collections need a partition rule other than key). With --partition"},
+		"keys and pages": {func(c *cluster) func() {
+			eval := []string{"EVAL", "for _, k in ipairs(KEYS) do redis.call('LSET', k, 0, redis.call('TIME')[2]) end", "60"}
+			for i := range 60 {
+				c.redis(fmt.Sprint("RPUSH list", i, strings.Repeat(" "+strings.Repeat("v", 200), 60)), ":60")
+				eval = append(eval, fmt.Sprint("list", i))
+			}
+			return c.keepSending(eval)
+		}, "tag", "its collections are too large"},
+		"a count":     {redis([]string{"EVAL", "return redis.call('DBSIZE')", "0"}), "tag", "DBSIZE within"},
+		"empty queue": {redis([]string{"LPOP", "queue"}), "key", "collections need a partition rule other than key). With --partition"},
 		"reverse scan": {library(func(ctx context.Context, c *client.Client) error {
 			_, _, err := c.ScanPage(ctx, client.Range{Prefix: []byte("user/7/")}, nil, client.Reverse())
 			return err
@@ -167,6 +177,86 @@ func TestAConversionEndsUnderALoadThatOutrunsTheCopier(t *testing.T) {
 				t.Fatalf("key %d has %q, and %d was acknowledged", key, got, last)
 			}
 		}
+	})
+}
+
+// The keys grow at their end, like those of a log, and faster than the scan may copy.
+func TestAConversionEndsWhileKeysAreAppended(t *testing.T) {
+	slowScan := func(cfg *node.Config) { cfg.MoveBytesPerSecond = 64 << 10 }
+	single(t, sim.Config{Node: slowScan}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --redis")
+		value, written := make([]byte, 20_000), 0
+		stop := keepDoing(200*time.Millisecond, func(i int) {
+			if _, err := c.client.Put(context.Background(), fmt.Appendf(nil, "log%06d", i), value); err != nil {
+				t.Error(err)
+			}
+			written++
+		})
+		defer stop()
+		time.Sleep(20 * time.Second)
+		c.do("namespace set default --partition tag --force --wait=false")
+		c.awaitOperation()
+		stop()
+		if stored := len(c.records()); stored != written {
+			t.Errorf("%d of %d keys are stored", stored, written)
+		}
+	})
+}
+
+// throttle gives all nodes a rate for the namespace default, as the leader does, until the result is called.
+func (c *cluster) throttle(rate uint64) (stop func()) {
+	request := &adminv1.ThrottleRequest{NamespaceId: c.topology().Namespace("default").ID, Rate: rate}
+	return keepDoing(time.Second, func(int) {
+		for _, node := range c.nodes() {
+			if _, err := adminv1.NewCopierServiceClient(c.Conn(node)).Throttle(context.Background(), request); err != nil {
+				c.t.Error(err)
+			}
+		}
+	})
+}
+
+// Many large writers are held to the rate. Beside them, transactions that compete for two keys and single puts all succeed.
+func TestAThrottleBoundsTheRateAndFailsNoWrite(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		const rate, keys, seconds = 200, 100, 40
+		c.do("namespace set default --redis --partition tag")
+		defer c.throttle(rate)()
+		time.Sleep(time.Second)
+		mset := []string{"MSET"}
+		for key := range keys {
+			mset = append(mset, fmt.Sprint("{a}", key), "1")
+		}
+		var written atomic.Int64
+		for range 12 {
+			conn := c.Redis("node2")
+			defer conn.Close()
+			defer keepDoing(0, func(int) {
+				if reply, err := conn.Do(mset...); reply != "+OK\r\n" {
+					t.Errorf("MSET: %q, %v", reply, err)
+					time.Sleep(time.Second)
+				}
+				written.Add(keys)
+			})()
+		}
+		for range 8 {
+			defer c.keepSending([]string{"EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", "2", "x", "y"})()
+		}
+		defer keepDoing(100*time.Millisecond, func(int) { c.do("put single 1") })()
+		time.Sleep(seconds * time.Second)
+		if got := written.Load() / seconds; got > rate || got < rate/4 {
+			t.Errorf("at a rate of %d, the large writers have written %d keys a second", rate, got)
+		}
+	})
+}
+
+func TestNoConversionBeginsWithAnOlderNode(t *testing.T) {
+	older := func(cfg *node.Config) {
+		if cfg.Name == "node3" {
+			cfg.Seams.Level = topology.LevelCopier
+		}
+	}
+	single(t, sim.Config{Node: older}, func(t *testing.T, c *cluster) {
+		c.refuses("namespace set default --redis", "conversions need newer software", "node3")
 	})
 }
 

@@ -251,6 +251,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"notes-taken-for-pages", "a copier asks the source for the owner of each note of a RENAME", "regions", "TestAConversionEndsAmongFrequentRenames"},
 	{"writes-outrun-the-copier", "writes are not slowed down for a copier that falls behind", "regions", "TestAConversionEndsUnderALoadThatOutrunsTheCopier"},
 	{"no-watermark-between-programs", "a watch sends no watermark while large programs follow each other", "regions", "TestWatermarksFallBetweenLargeCommands"},
+	{"scan-chases-its-end", "a scan copies and paces records that the feed has", "regions", "TestAConversionEndsWhileKeysAreAppended"},
 	{"moment-not-read-from-log", "a promotion goes by what the orchestrators remember", "regions", "TestAPromotionStatesItsPointInTime"},
 	{"standby-without-log", "a standby applies changes before it has logged them", "regions", "TestPromotionAfterAPowerCut"},
 	{"standby-log-not-replayed", "a promotion leaves the redo log out", "regions", "TestPromotionAfterAPowerCut"},

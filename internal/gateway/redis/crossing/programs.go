@@ -15,6 +15,12 @@ import (
 
 // This file observes the Redis commands, transactions and scripts that run within a partition.
 
+// ExceedsTransaction reports whether a transaction over partitions uses too much of its collections. The pages that it writes count
+// as keys of its commit.
+func ExceedsTransaction(keys, writtenPages, readPageBytes int) bool {
+	return writtenPages > MaxPages || keys+writtenPages > txn.MaxKeys || readPageBytes > engine.SmallBytes
+}
+
 // Suspects reports whether some commands have to run as a program by themselves, so that a sample can judge them.
 func (s *Sampler) Suspects(namespace string, keys [][]byte, traits engine.Traits) bool {
 	return s.of(namespace) != nil && (traits.Has(engine.Script) || len(keys) > 1)
@@ -36,7 +42,7 @@ func (s *Sampler) Observe(namespace string, p *engine.Program, rows engine.Rows)
 	o := newObserved(p, rows)
 	return o, func(err error) {
 		if _, exceeded := err.(engine.Exceeded); err == nil || exceeded {
-			o.tooLarge = o.tooLarge || o.movesMany()
+			o.tooLarge = ExceedsTransaction(len(o.footprint.Keys), len(o.pages), o.readBytes) || o.movesMany()
 			m.noteProgram(o)
 		}
 	}
@@ -94,7 +100,6 @@ func (o *observed) Get(key []byte) (engine.Row, error) {
 	if partition.IsPage(key) {
 		o.readBytes += len(key) + len(row.Value)
 	}
-	o.tooLarge = o.tooLarge || o.readBytes > engine.SmallBytes
 	o.collections = o.collections || partition.IsCompound(row.Value)
 	return row, err
 }
@@ -103,7 +108,6 @@ func (o *observed) Put(key, value []byte, expiry engine.Expiry, frees bool) erro
 	if partition.IsPage(key) && len(o.pages) <= MaxPages {
 		o.pages[string(key)] = true
 	}
-	o.tooLarge = o.tooLarge || len(o.pages) > MaxPages
 	o.collections = o.collections || partition.IsCompound(value)
 	return o.Rows.Put(key, value, expiry, frees)
 }

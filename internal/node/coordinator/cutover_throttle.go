@@ -1,0 +1,63 @@
+package coordinator
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/fairshare"
+	"github.com/kvasirdb/kvasir/internal/node/usage"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
+)
+
+// This file delays the writes of clients while the copier of their namespace catches up (rule 19 of internal/control/cutover/DESIGN.md). A
+// write that waits does not count as served yet, or a hold would have to wait for it.
+
+// throttlePoll is how often a write that waits looks whether the throttle has ended.
+const throttlePoll = 250 * time.Millisecond
+
+// AwaitThrottle returns when a write of the Redis port has its turn, however long that takes: Redis clients do not repeat what is refused.
+// The port calls it before a transaction reads, since a wait before the commit would only bring conflicts. It fails if ctx ends.
+func (c *Coordinator) AwaitThrottle(ctx context.Context, namespace uint32, keys, sizeBytes int) error {
+	throttle := &c.cfg.Usage.Of(namespace).Throttle
+	wait, _ := throttle.Reserve(fairshare.Cost(keys, sizeBytes), usage.Forever)
+	if wait > 0 {
+		r := c.ownGoroutine(ctx)
+		r.deadline = time.Now().Add(wait + requestTimeout)
+		sleepThrottled(r, throttle, wait)
+	}
+	return ctx.Err()
+}
+
+// awaitThrottle is AwaitThrottle for other writes. These have a deadline, and are refused if their turn is too far off.
+func (a *admission) awaitThrottle(ns *topology.Namespace, startBy time.Time) error {
+	if a.op != opPut || a.keys == 0 || a.throttled || ns == nil || !ns.Feed.On() {
+		return nil
+	}
+	r, c := a.run, a.run.c
+	throttle := &c.cfg.Usage.Of(ns.ID).Throttle
+	if throttle.Rate() == 0 {
+		return nil
+	}
+	patience := time.Until(a.patience(startBy))
+	wait, ok := throttle.Reserve(fairshare.Cost(a.keys, a.bytes), patience)
+	if !ok {
+		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonRateLimited,
+			"namespace %s is being converted, and takes at most %d keys a second at this node until its copy has caught up: nothing was written; try again, or see kvctl operation ls",
+			ns.Name, throttle.Rate()).With("namespace", ns.Name).RetryIn(min(wait-patience, throttlePoll))
+	}
+	c.limited.Add(1)
+	defer c.limited.Add(-1)
+	r.spend(slowlog.Cutover, func() { sleepThrottled(r, throttle, wait) })
+	return nil
+}
+
+func sleepThrottled(r *run, throttle *usage.Throttle, wait time.Duration) {
+	until := time.Now().Add(wait)
+	for time.Now().Before(until) && throttle.Rate() > 0 && r.err() == nil {
+		r.sleep(min(time.Until(until), throttlePoll))
+	}
+}
