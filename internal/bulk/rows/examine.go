@@ -142,10 +142,10 @@ func Examine(in *bufio.Reader, a Asked) (Style, Header, error) {
 	if !a.Header && !a.NoHeader && !a.FirstIsRow && (found.namesKeyAndValue() || found.unnamed()) {
 		line, key := s.LinesBefore+found.rows[0].line, string(found.rows[0].at(0))
 		switch {
-		case found.namesKeyAndValue() && (len(found.rows) > 1 || !whole): // a file of only this row is how people try an import
+		case found.namesKeyAndValue():
 			a.Header = true
 			s.Notes = append(s.Notes, fmt.Sprintf("line %d is taken as the header row: use --header=false to store it as a record", line))
-		case found.width > 2, key == "key" && !found.namesKeyAndValue(): // so kvctl export begins the columns of JSON objects
+		case found.width > 2, key == "key": // so kvctl export begins the columns of JSON objects
 			return s, nil, Ambiguous("line %d seems to name the columns: use --header if it does, or --header=false to store it as a record", line)
 		default: // exports have two columns, and their first record may look like a header by chance
 			s.Notes = append(s.Notes, fmt.Sprintf("line %d looks like a header row, but is stored as a record: if it names the columns, delete the key %q, and use --header", line, key))

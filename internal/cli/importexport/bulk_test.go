@@ -136,7 +136,8 @@ func TestImportAsTyped(t *testing.T) {
 		f.Run("import", clitest.File(t, "Flags,\nkey,value\na,b\n")).Want(t, 2, "--skip-lines 1")
 		f.Run("get", "key").Want(t, 3)
 		f.Run("import", clitest.File(t, "key,value\na,b\n"), "--header=false").Want(t, 0, "2 keys stored")
-		f.Run("import", clitest.File(t, "key,value\n")).Want(t, 0, "1 key stored", "looks like a header row")
+		f.Run("import", clitest.File(t, "key,value\n")).Want(t, 0, "0 keys stored", "the input has no rows")
+		f.Run("import", clitest.File(t, "key\tvalue")).Want(t, 0, "0 keys stored", "the input has no rows")
 
 		for _, format := range []string{"csv", "tsv", "jsonl", "json"} {
 			for _, text := range []string{"", "\n\n", "\ufeff"} {
