@@ -3,7 +3,9 @@ package client
 import (
 	"bytes"
 	"errors"
+	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -25,6 +27,9 @@ func newBatch(ops []Operation, conditional bool, epoch uint64) *batch {
 		if conditional || op.If != nil {
 			b.attempts[i] = newAttempt(epoch)
 		}
+		if !op.ExpiresAt.IsZero() && !op.Delete { // as in Put, for nodes that ignore the point in time
+			op.TTL = min(max(time.Until(op.ExpiresAt), time.Millisecond), record.MaxTTL)
+		}
 		b.wire = append(b.wire, op.proto())
 		b.pending = append(b.pending, i)
 	}
@@ -45,7 +50,7 @@ func (op Operation) proto() *kvv1.BatchOperation {
 
 // onlyForCommit reports whether an operation has something that nodes of older versions would ignore in a batch.
 func (op Operation) onlyForCommit() bool {
-	return op.Check || op.Increment || op.Append || !op.ExpiresAt.IsZero()
+	return op.Check || op.Increment || op.Append
 }
 
 // condition returns the condition of an operation.
@@ -74,7 +79,9 @@ func (b *batch) message(token uint64) (ops []*kvv1.BatchOperation) {
 	for _, i := range b.pending {
 		op := b.wire[i]
 		if at := b.attempts[i]; at != nil { // what was sent must not change
-			op = &kvv1.BatchOperation{Key: op.Key, Value: op.Value, Delete: op.Delete, TtlMs: op.TtlMs, Condition: op.Condition, Attempt: at.proto(token)}
+			op = &kvv1.BatchOperation{
+				Key: op.Key, Value: op.Value, Delete: op.Delete, TtlMs: op.TtlMs, ExpiresAtMs: op.ExpiresAtMs, Condition: op.Condition, Attempt: at.proto(token),
+			}
 		}
 		ops = append(ops, op)
 	}

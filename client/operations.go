@@ -193,7 +193,7 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 	for i, op := range ops {
 		e := op.check()
 		if op.onlyForCommit() {
-			e = invalid("operations", "a batch has only puts and deletes, and no ExpiresAt: use Commit")
+			e = invalid("operations", "a batch has only puts and deletes: use Commit")
 		}
 		if e != nil {
 			e.Details["operation"] = strconv.Itoa(i)

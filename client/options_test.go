@@ -126,3 +126,22 @@ func TestEndedLock(t *testing.T) {
 		want(lock.Release(ctx), `the lock "job" ended before it was released, and is now held by "bob" until 2`)
 	})
 }
+
+func TestBatchKeepsAnExactExpiry(t *testing.T) {
+	accounts(t, func(t *testing.T, c *client.Client, conditional client.CallOption) {
+		for _, in := range []client.CallOption{conditional, client.Namespace("default")} {
+			ops := []client.Operation{
+				{Key: []byte("near"), ExpiresAt: time.Date(2031, 1, 2, 3, 4, 5, 1e6, time.UTC)},
+				{Key: []byte("far"), ExpiresAt: time.Date(9000, 1, 1, 0, 0, 0, 0, time.UTC)},
+			}
+			if _, err := c.Batch(t.Context(), ops, in); err != nil {
+				t.Fatal(err)
+			}
+			for _, op := range ops {
+				if got, err := c.Get(t.Context(), op.Key, in); err != nil || !got.ExpiresAt.Equal(op.ExpiresAt) {
+					t.Errorf("%s expires at %s, want %s: %v", op.Key, got.ExpiresAt, op.ExpiresAt, err)
+				}
+			}
+		}
+	})
+}

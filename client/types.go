@@ -177,6 +177,8 @@ type Operation struct {
 	TTL time.Duration
 	// If is a condition of conditional namespaces: IfAbsent(), IfPresent(), IfVersion(v) or IfUnchanged(v, t).
 	If CallOption
+	// ExpiresAt counts instead of TTL, unless it is zero.
+	ExpiresAt time.Time
 
 	// The other fields are only for Commit.
 
@@ -185,8 +187,6 @@ type Operation struct {
 	// Increment adds By to the value, and Append adds Value to its end, as the methods of these names do.
 	Increment, Append bool
 	By                int64
-	// ExpiresAt counts instead of TTL, unless it is zero.
-	ExpiresAt time.Time
 }
 
 // Result is the outcome of one operation of a batch.

@@ -248,7 +248,7 @@ const maxRefusalBytes = 40 << 20
 func (c *Coordinator) conditionalBatch(a *admission, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
 	run, changes := a.run, make([]*keyChange, len(r.GetOperations()))
 	for i, op := range r.GetOperations() {
-		of := mutation{verb: caspaxos.Put, name: "put", value: op.GetValue(), ttlMillis: op.GetTtlMs(), quorum: r.GetWriteQuorum()}
+		of := mutation{verb: caspaxos.Put, name: "put", value: op.GetValue(), ttlMillis: op.GetTtlMs(), moment: c.momentOf(op), quorum: r.GetWriteQuorum()}
 		if op.GetDelete() {
 			of = mutation{verb: caspaxos.Delete, name: "delete", quorum: r.GetWriteQuorum()}
 		}

@@ -160,8 +160,8 @@ func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespa
 	size, limit := 0, t.Settings.MaxBatchBytes
 	seen := make(map[string]int, len(ops))
 	for i, op := range ops {
-		if op.GetCheck() || op.Increment != nil || op.GetAppend() || op.GetExpiresAtMs() != 0 {
-			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a batch has only puts and deletes, and no expires_at_ms: use Commit").With("field", "operations").With("operation", i)
+		if op.GetCheck() || op.Increment != nil || op.GetAppend() {
+			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a batch has only puts and deletes: use Commit").With("field", "operations").With("operation", i)
 		}
 		ttl := op.GetTtlMs()
 		if ns.Conditional && ttl == record.KeepsExpiry && !op.GetDelete() {
@@ -223,7 +223,7 @@ func (p *batchPart) encodeOne(op *kvv1.BatchOperation) (*replicav1.Entry, record
 	v, err := p.c.newVersionIn(p.ns, p.run, p.startBy)
 	rec := record.Record{Version: v, Kind: record.Tombstone}
 	if !op.GetDelete() {
-		rec = valueRecord(v, op.GetValue(), op.GetTtlMs(), 0, p.ns)
+		rec = valueRecord(v, op.GetValue(), op.GetTtlMs(), p.c.momentOf(op), p.ns)
 	}
 	return &replicav1.Entry{Key: op.GetKey(), Record: record.Encode(rec)}, v, err
 }

@@ -1767,7 +1767,7 @@ type BatchOperation struct {
 	Increment *int64 `protobuf:"zigzag64,8,opt,name=increment,proto3,oneof" json:"increment,omitempty"`
 	// The key is changed as by Append, with value as the suffix.
 	Append bool `protobuf:"varint,9,opt,name=append,proto3" json:"append,omitempty"`
-	// As in PutRequest.
+	// As in PutRequest. Unlike the three fields above, this one is also for Batch.
 	ExpiresAtMs   uint64 `protobuf:"varint,10,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
