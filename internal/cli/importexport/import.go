@@ -187,6 +187,9 @@ func (im *importer) conclude(ctx context.Context, term *terminal.Terminal, in *r
 	if note := im.total(); note != "" && !im.namesKeys {
 		term.Warn("%s", note)
 	}
+	if im.inexactExpiries.Load() {
+		term.Warn("records may expire slightly later than the input says, because nodes run an older version of Kvasir: for exact expiries, upgrade them and import again")
+	}
 	omissions := append(in.omissions, im.unfinished()...)
 	for _, omission := range omissions {
 		term.Warn("%s", omission)

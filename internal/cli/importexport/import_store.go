@@ -57,6 +57,8 @@ type importer struct {
 	fromRedis, namesKeys bool
 	// usuallyExpire is set if the namespace has a default time to live.
 	usuallyExpire bool
+	// inexactExpiries is set once a node of the previous release has refused a point in time. It gets a time to live instead.
+	inexactExpiries atomic.Bool
 
 	// order is nil if the namespace is not known.
 	order *topology.LoadOrder
@@ -362,21 +364,25 @@ func (im *importer) probe(ctx context.Context, it item) error {
 
 // send makes one attempt to write a batch. It fails if the outcome of any row is unknown, as while a node waits for its compactions.
 func (im *importer) send(ctx context.Context, batch []item) ([]client.Result, error) {
-	ops := make([]client.Operation, len(batch))
+	ops, inexact := make([]client.Operation, len(batch)), im.inexactExpiries.Load()
 	for i, it := range batch {
 		ops[i] = client.Operation{Key: it.Key, Value: it.Value}
 		switch {
 		case it.Never && im.usuallyExpire: // nodes of the first release refuse Never
 			ops[i].TTL = client.Never
-		case time.Until(it.ExpiresAt) > record.MaxTTL:
-			ops[i].TTL, ops[i].ExpiresAt = record.MaxTTL, it.ExpiresAt
-		case !it.ExpiresAt.IsZero():
-			ops[i].TTL = max(time.Millisecond, time.Until(it.ExpiresAt))
+		case !it.ExpiresAt.IsZero() && inexact:
+			ops[i].TTL = min(max(time.Millisecond, time.Until(it.ExpiresAt)), record.MaxTTL)
+		default:
+			ops[i].ExpiresAt = it.ExpiresAt
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, im.timeout)
+	attempt, cancel := context.WithTimeout(ctx, im.timeout)
 	defer cancel()
-	results, err := im.client.Batch(ctx, ops, im.options...)
+	results, err := im.client.Batch(attempt, ops, im.options...)
+	if !inexact && errors.Is(err, client.ErrInvalidArgument) && strings.Contains(err.Error(), "no expires_at_ms") {
+		im.inexactExpiries.Store(true)
+		return im.send(ctx, batch)
+	}
 	for i, r := range results {
 		if errors.Is(r.Err, client.ErrTimeout) || errors.Is(r.Err, client.ErrOutcomeUnknown) {
 			return nil, fmt.Errorf("line %d: %w", batch[i].Line, r.Err)

@@ -137,9 +137,6 @@ func TestCopies(t *testing.T) {
 	}
 }
 
-// importDelay bounds by how much an import may postpone an expiry, which it sends as a time to live.
-const importDelay = time.Minute
-
 func (w way) check(t *testing.T, s source, err error, want, got map[string]content) {
 	refused, anyExpiry, stopped := map[string]bool{}, map[string]bool{}, false
 	fails := false
@@ -159,7 +156,7 @@ func (w way) check(t *testing.T, s source, err error, want, got map[string]conte
 		t.Fatal(err)
 	}
 	for key, is := range got {
-		if was := want[key]; refused[key] || is.value != was.value || !anyExpiry[key] && is.expiresAt.Sub(was.expiresAt).Abs() > importDelay {
+		if was := want[key]; refused[key] || is.value != was.value || !anyExpiry[key] && !is.expiresAt.Equal(was.expiresAt) {
 			t.Errorf("%s is %s until %v, and was %s until %v; to be refused: %t", key, is.value, is.expiresAt, was.value, was.expiresAt, refused[key])
 		}
 	}
