@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"github.com/gomodule/redigo/redis"
+
+	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 )
 
 // Address says how to reach a Redis.
@@ -242,12 +244,9 @@ func (r *Redis) askSentinel(conn redis.Conn) (l Layout, sentinels []string, _ er
 	return Layout{Primaries: []string{net.JoinHostPort(at[0], at[1])}}, sentinels, err
 }
 
-// hashSlots is the number of slots of each Redis Cluster.
-const hashSlots = 16384
-
 func (r *Redis) askCluster(conn redis.Conn) (l Layout, nodes []string, _ error) {
 	ranges, err := redis.Values(conn.Do("cluster", "slots"))
-	owners := make([]string, hashSlots)
+	owners := make([]string, rdb.Slots)
 	for len(ranges) > 0 && err == nil {
 		var fields, primary []any
 		var first, last, port int
@@ -259,7 +258,7 @@ func (r *Redis) askCluster(conn redis.Conn) (l Layout, nodes []string, _ error) 
 			_, err = redis.Scan(primary, &host, &port)
 		}
 		address := net.JoinHostPort(cmp.Or(host, r.url.Hostname()), strconv.Itoa(port))
-		for slot := max(first, 0); slot <= min(last, hashSlots-1); slot++ {
+		for slot := max(first, 0); slot <= min(last, rdb.Slots-1); slot++ {
 			owners[slot] = address
 		}
 	}
@@ -280,14 +279,7 @@ func (l Layout) shardOf(key string) int {
 	if l.shards == nil {
 		return 0
 	}
-	if _, rest, found := strings.Cut(key, "{"); found && strings.IndexByte(rest, '}') > 0 {
-		key = rest[:strings.IndexByte(rest, '}')]
-	}
-	var crc uint16 // of XMODEM
-	for i := range 8 * len(key) {
-		crc = crc<<1 ^ (crc>>15^uint16(key[i/8]>>(7-i%8)&1))*0x1021
-	}
-	return int(l.shards[crc%hashSlots])
+	return int(l.shards[rdb.Slot(key)])
 }
 
 // CheckSettled returns an error if keys may have left a primary of a cluster that has just been read. They could have gone to one that was

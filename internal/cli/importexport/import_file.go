@@ -166,9 +166,13 @@ func (in *rowsInput) open(stdin io.Reader, file string, f *importFlags) error {
 		in.style = nameOf(file) + " as xlsx"
 		return in.openWorkbook(body, f)
 	}
-	if head, _ := body.Peek(9); rdb.Is(head) {
+	if head, _ := body.Peek(rdb.HeadBytes); rdb.Is(head) {
 		in.style = nameOf(file) + " as a snapshot of Redis"
 		return in.openSnapshot(body, regular, f)
+	}
+	if f.kind == kindGuessed && extensionOf(file) == "rdb" {
+		return fmt.Errorf("%s does not begin as a snapshot of Redis does, so it is damaged, or from a later version: "+
+			"copy the keys from the running server, or use --format if the file is no snapshot", nameOf(file))
 	}
 	if err := input.Refuse(body); err != nil {
 		return err
@@ -248,13 +252,18 @@ func reopen(regular *os.File, encoding string) (input.Text, error) {
 	return input.Decode(body, encoding)
 }
 
-// kindOf detects the format of a text from the file's name or from its beginning.
-func kindOf(file string, text input.Text) fileKind {
+// extensionOf returns that of a file's name, without the dot and without that of its compression.
+func extensionOf(file string) string {
 	name := strings.ToLower(filepath.Base(file))
 	for _, packed := range []string{".gz", ".zst", ".bz2"} {
 		name = strings.TrimSuffix(name, packed)
 	}
-	if kind := fileKinds[strings.TrimPrefix(filepath.Ext(name), ".")]; kind != kindGuessed {
+	return strings.TrimPrefix(filepath.Ext(name), ".")
+}
+
+// kindOf detects the format of a text from the file's name or from its beginning.
+func kindOf(file string, text input.Text) fileKind {
+	if kind := fileKinds[extensionOf(file)]; kind != kindGuessed {
 		return kind
 	}
 	_, _ = text.Peek(1)

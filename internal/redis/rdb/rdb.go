@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 )
 
@@ -37,24 +38,34 @@ type Notes struct {
 	Functions int
 	// StreamDatabase is the database that is selected in the commands which follow the snapshot of a replica.
 	StreamDatabase int
+	// AOFBase is set for the first part of an append-only file. The later writes are in other files.
+	AOFBase bool
 }
 
 // ErrDamaged is what the errors match that are about wrong bytes.
 var ErrDamaged = errors.New("it is damaged")
 
-// ErrVersion is what those match that are about the format of a later Redis.
+// ErrVersion is what those match that are about a format that this package cannot read, such as that of a later Redis.
 var ErrVersion = errors.New("kvctl and Kvasir do not know its format")
 
-// Is reports whether some bytes are the beginning of a snapshot.
+// HeadBytes is how many bytes Is needs.
+const HeadBytes = 16
+
+// Is reports whether some bytes are the beginning of a snapshot, of whichever version. A text such as REDIS_URL=… is none: it lacks
+// the bytes that begin the first item.
 func Is(head []byte) bool {
-	return bytes.HasPrefix(head, []byte("REDIS00")) || bytes.HasPrefix(head, []byte("VALKEY0"))
+	named := bytes.HasPrefix(head, []byte("REDIS")) || bytes.HasPrefix(head, []byte("VALKEY"))
+	binary := slices.ContainsFunc(head[:min(len(head), HeadBytes)], func(b byte) bool { return b == 0 || b >= opFunction })
+	return (named && binary) || bytes.HasPrefix(head, []byte("REDIS00")) || bytes.HasPrefix(head, []byte("VALKEY0"))
 }
 
 // The bytes that begin an item which is no key.
 const (
-	opSlotInfo = 244 + iota
+	// opSlotImport is Valkey's. In Redis, that number begins the data that modules have attached to the next key.
+	opSlotImport = 243 + iota
+	opSlotInfo
 	opFunction
-	_ // a function of a release candidate
+	opFunctionDraft
 	opModuleAux
 	opIdle
 	opFrequency
@@ -66,17 +77,26 @@ const (
 	opEnd
 )
 
+// maxVersion is the last one that may have the known layout. Within it, an unknown item ends the snapshot.
+const maxVersion = 99
+
 // Read reads a snapshot up to its checksum, and no further. The pieces before an error may be damaged, too. An error of yield is returned as it is.
 func Read(in *bufio.Reader, yield func(Piece) error) (notes Notes, err error) {
 	r := &reader{in: in, yield: yield}
 	defer r.catch(&err)
 	head := r.fixed(9)
-	version, bad := strconv.Atoi(string(head[6:]))
-	if r.valkey = head[0] == 'V'; !Is(head) || bad != nil {
-		r.damaged("it does not begin as a snapshot does")
-	}
-	for database, expiresAt := 0, int64(0); ; {
+	version := r.version(head)
+	// importing has the slots that the node is still receiving. Their keys are incomplete, and belong to another node.
+	var importing [Slots]bool
+	for database, expiresAt, lacks := 0, int64(0), ""; ; {
 		switch op := r.byte(); op {
+		case opSlotImport:
+			if r.valkey {
+				r.slotImport(&importing)
+			} else {
+				r.skipKeyMetadata()
+				lacks = "a module has attached data to it, which Kvasir does not support"
+			}
 		case opSlotInfo:
 			r.skipLengths(3)
 		case opFunction:
@@ -90,8 +110,11 @@ func Read(in *bufio.Reader, yield func(Piece) error) (notes Notes, err error) {
 		case opFrequency:
 			r.byte()
 		case opAux:
-			if name, value := r.text(), r.text(); name == "repl-stream-db" {
+			switch name, value := r.text(), r.text(); name {
+			case "repl-stream-db":
 				notes.StreamDatabase, _ = strconv.Atoi(value)
+			case "aof-base":
+				notes.AOFBase = value == "1"
 			}
 		case opResize:
 			r.skipLengths(2)
@@ -109,13 +132,53 @@ func Read(in *bufio.Reader, yield func(Piece) error) (notes Notes, err error) {
 			}
 			return notes, nil
 		default:
-			if r.piece = (Piece{Database: database, ExpiresAt: expiresAt}); op >= opSlotInfo-8 {
+			if op > kindStream5 { // what follows may be no key
 				r.unknown(op)
 			}
-			r.piece.Key, expiresAt = r.text(), 0
+			r.piece = Piece{Database: database, ExpiresAt: expiresAt, Lacks: lacks}
+			r.piece.Key, expiresAt, lacks = r.text(), 0, ""
+			r.skipping = r.importsSlots && importing[Slot(r.piece.Key)]
 			r.value(op)
 			r.flush(false)
 		}
+	}
+}
+
+// version returns the one at the beginning of a snapshot, and notes which server has written it.
+func (r *reader) version(head []byte) int {
+	digits, found := bytes.CutPrefix(head, []byte("REDIS"))
+	if !found {
+		digits, r.valkey = bytes.CutPrefix(head, []byte("VALKEY"))
+	}
+	if !found && !r.valkey {
+		r.damaged("it does not begin as a snapshot does")
+	}
+	version, err := strconv.Atoi(string(digits))
+	if err != nil || version < 1 || version > maxVersion {
+		panic(failure{fmt.Errorf("%w: it begins with %q, so it is damaged, or from a later version", ErrVersion, head)})
+	}
+	return version
+}
+
+// slotImport reads the name of a migration, and marks its ranges of slots.
+func (r *reader) slotImport(importing *[Slots]bool) {
+	r.bytes()
+	r.importsSlots = true
+	for range r.length() {
+		first, last := r.length(), r.length()
+		if first > last || last >= Slots {
+			r.damaged("a range of slots is impossible")
+		}
+		for slot := first; slot <= last; slot++ {
+			importing[slot] = true
+		}
+	}
+}
+
+func (r *reader) skipKeyMetadata() {
+	for range r.length() {
+		r.fixed(4) // the class
+		r.skipModule()
 	}
 }
 
@@ -148,6 +211,8 @@ func Restore(payload []byte, yield func(Piece) error) (err error) {
 type reader struct {
 	in     *bufio.Reader
 	valkey bool
+	// importsSlots is set if the node was receiving some. skipping is set while a key of such a slot is read.
+	importsSlots, skipping bool
 	// offset and sum are the count and the checksum of the bytes so far.
 	offset int64
 	sum    uint64
@@ -173,8 +238,20 @@ func (r *reader) damaged(why string) {
 	panic(failure{fmt.Errorf("%w before byte %d: %s", ErrDamaged, r.offset, why)})
 }
 
+// opEnterpriseLRU is an item that only Redis Enterprise writes.
+const opEnterpriseLRU = 107
+
 func (r *reader) unknown(kind byte) {
-	panic(failure{fmt.Errorf("%w: before byte %d is an item of kind %d, so it is damaged, or from a later version", ErrVersion, r.offset, kind)})
+	why := "so it is damaged, or from a later version"
+	switch kind {
+	case kindZipmap:
+		why = "a hash of Redis 2.4 or earlier: load the file into a later Redis, and write it again with SAVE"
+	case kindModuleDraft, opFunctionDraft:
+		why = "which only release candidates of Redis have written: copy the keys from the running server"
+	case opEnterpriseLRU:
+		why = "which only Redis Enterprise writes: copy the keys from the running server"
+	}
+	panic(failure{fmt.Errorf("%w: before byte %d is an item of kind %d, %s", ErrVersion, r.offset, kind, why)})
 }
 
 // A piece is small enough for one command.
@@ -204,6 +281,9 @@ func (r *reader) flush(more bool) {
 		if p.Type = ""; p.Lacks == "" {
 			return
 		}
+	}
+	if r.skipping {
+		return
 	}
 	if err := r.yield(p); err != nil {
 		panic(failure{err})

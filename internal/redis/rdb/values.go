@@ -14,10 +14,10 @@ const (
 	kindSortedSetText
 	kindHash
 	kindSortedSet
-	_ // a module's type, as Redis 4 wrote it before its release
+	kindModuleDraft
 	kindModule
 	_
-	_ // a zipmap, of Redis 2.4
+	kindZipmap
 	kindListZiplist
 	kindIntset
 	kindSortedSetZiplist
