@@ -143,7 +143,7 @@ func (f *follower) recall(ctx context.Context) (client.Version, error) {
 // claim takes the namespace over (rule 2), if nobody has written it since the checkpoint of a version. It notes the deferred expiries meanwhile.
 func (f *follower) claim(ctx context.Context, since client.Version) error {
 	foreign := false
-	err := f.to.records(ctx, func(page []client.Record) error {
+	err := f.to.records(ctx, nil, func(page []client.Record) error {
 		for _, r := range page {
 			if foreign = r.Version.Timestamp > since.Timestamp; foreign {
 				return ErrNotEmpty

@@ -123,7 +123,7 @@ func (f *follower) deferExpiries(ctx context.Context, budget time.Duration) erro
 			e.sweep = &sweep{began: time.Now(), earliest: math.MaxInt64}
 		}
 		if err := f.insist(ctx, func() error {
-			page, next, err := f.to.page(ctx, e.sweep.token)
+			page, next, err := f.to.page(ctx, nil, e.sweep.token)
 			for _, r := range page {
 				f.review(string(r.Key), r.ExpiresAt.UnixMilli())
 			}

@@ -1,16 +1,17 @@
 package migration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
-	"github.com/gomodule/redigo/redis"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
@@ -22,14 +23,19 @@ type follower struct {
 	*Options
 	from *Redis
 	to   Namespace
+	// layout is that of the session.
+	layout Layout
 	// at is the checkpoint after the batch. stored is the one in the namespace, and encoded its value there.
 	at, stored checkpoint
 	encoded    string
 	batch      batch
 	expiries   expiries
+	snapshots  snapshotPacer
 	// claimed is set once the namespace is this follower's. guarded is set while no key of it may expire.
 	claimed, guarded bool
-	status           Status
+	// needsSnapshot is set from when the commands after the checkpoint are known to be of no use, until a snapshot is loaded.
+	needsSnapshot bool
+	status        Status
 }
 
 // Follow keeps a namespace equal to a Redis until it is stopped, and continues where an earlier call has ended. It returns no error only if the
@@ -46,11 +52,13 @@ func Follow(ctx context.Context, r *Redis, n Namespace, o Options) (Result, erro
 			return followEvents(ctx, r, n, &o)
 		case err == nil || !mayPass(err) || ctx.Err() != nil:
 			return Result{Keys: f.status.Keys, Changes: f.status.Changes}, err
-		case o.stopped():
+		case o.stopped() && errors.Is(err, context.Canceled):
 			return Result{}, ErrUnfinished
+		case o.stopped():
+			return Result{}, fmt.Errorf("%w: %v", ErrUnfinished, err)
 		case again:
 			o.Warn(fmt.Sprintf("all keys are copied again, because %s", why))
-			f.at.Shards = nil
+			f.at.Shards, f.needsSnapshot = nil, true
 		default:
 			if o.Show(Status{Phase: Waiting, Problem: err.Error()}); err.Error() != problem {
 				problem = err.Error()
@@ -60,8 +68,28 @@ func Follow(ctx context.Context, r *Redis, n Namespace, o Options) (Result, erro
 				f.at.Shards = slices.Clone(f.stored.Shards)
 			}
 		}
-		chans.Await(ctx, time.After(retryPause))
+		if !f.rest(ctx) {
+			return Result{}, cmp.Or(ctx.Err(), ErrUnfinished)
+		}
 	}
+}
+
+// rest waits between two sessions, and reports whether another one should begin.
+func (f *follower) rest(ctx context.Context) bool {
+	pause := f.snapshots.pause(f.at.Shards == nil)
+	if pause <= retryPause {
+		return chans.Await(ctx, time.After(retryPause))
+	}
+	problem := fmt.Sprintf("the follower has needed %d snapshots in a short time, and each one forks Redis: it continues in %s", f.snapshots.recent, pause.Round(time.Second))
+	f.Warn(problem)
+	f.Show(Status{Phase: Waiting, Problem: problem})
+	select {
+	case <-time.After(pause):
+		return true
+	case <-f.Stop:
+	case <-ctx.Done():
+	}
+	return false
 }
 
 const withoutReplication = "Keyspace events are followed instead. They can be lost, so the namespace is equal only after a last comparison of all keys, " +
@@ -72,6 +100,9 @@ func (f *follower) session(ctx context.Context) (err error) {
 	var since client.Version
 	if f.batch, f.guarded = (batch{}), false; !f.claimed {
 		since, err = f.recall(ctx)
+	}
+	if f.needsSnapshot {
+		f.at.Shards = nil
 	}
 	if err != nil {
 		return err
@@ -96,9 +127,9 @@ func (f *follower) session(ctx context.Context) (err error) {
 		case <-ctx.Done():
 		}
 	})
-	layout, err := f.from.Layout(ctx)
+	err = f.prepare(ctx)
 	if err == nil {
-		replicas, err = f.connect(ctx, layout)
+		replicas, err = f.connect(ctx)
 	}
 	if err == nil && !f.claimed {
 		err = f.claim(ctx, since)
@@ -111,30 +142,64 @@ func (f *follower) session(ctx context.Context) (err error) {
 		return err
 	}
 	chunks, marks := make(chan chunk, 4), make(chan mark)
+	probe := &prober{store: &redisStore{Redis: f.from}, layout: f.layout, stopped: f.stopped}
 	for i, p := range replicas {
+		probe.histories = append(probe.histories, p.from.History)
 		helpers.Go(func() { p.read(ctx, i, chunks) })
 	}
-	helpers.Go(func() { f.from.probe(ctx, layout, marks) })
+	helpers.Go(func() { probe.run(ctx, marks) })
 	return f.follow(ctx, replicas, chunks, marks)
 }
 
-// connect asks each primary for what the namespace lacks.
-func (f *follower) connect(ctx context.Context, layout Layout) (replicas []*replica, _ error) {
-	slots := xxhash.Sum64String(fmt.Sprint(layout.shards))
+// prepare finds the primaries, and what stands in the way of a session, before any of them is made to fork.
+func (f *follower) prepare(ctx context.Context) error {
+	servers := &redisStore{Redis: f.from}
+	defer servers.close()
+	if err := servers.open(ctx); err != nil {
+		return err
+	}
+	f.layout = servers.layout
+	states, err := servers.states(ctx)
+	if err != nil && !isRefusal(err) { // keyspace events can be followed without INFO
+		return err
+	}
+	for i, state := range states {
+		if state.shuttingDown {
+			return errShutdown
+		}
+		if !f.claimed && state.linked {
+			f.warnOfReplica(ctx, f.layout.Primaries[i], state)
+		}
+		if err := state.checkLink(f.layout.Primaries[i]); err != nil {
+			return err
+		}
+	}
+	slots := xxhash.Sum64String(fmt.Sprint(f.layout.shards))
 	switch {
 	case f.at.Shards == nil:
+		f.at.Slots, f.at.Database = slots, f.from.Database
+		return servers.checkSettled(ctx)
 	case f.at.Slots != slots || f.at.Database != f.from.Database:
-		f.Warn("all keys are copied again, because the slots or the database of Redis are other ones")
-		f.at.Shards = nil
+		return beginAgain("the slots or the database of Redis are other ones")
 	case isPast(f.stored.SafeUntil):
-		f.Warn("all keys are copied again, because " + string(errExpired))
-		f.at.Shards = nil
+		return errExpired
 	}
-	f.at.Slots, f.at.Database = slots, f.from.Database
+	return nil
+}
+
+// warnOfReplica says at the beginning if the end will fail, so that nobody stops the writers in vain.
+func (f *follower) warnOfReplica(ctx context.Context, host string, state serverState) {
+	if _, err := f.from.origin(ctx, host, state); err != nil {
+		f.warnOnce("replica", "the follower will not be able to confirm a switch, because "+err.Error())
+	}
+}
+
+// connect asks each primary for what the namespace lacks.
+func (f *follower) connect(ctx context.Context) (replicas []*replica, _ error) {
 	if f.at.Shards == nil {
 		f.Show(Status{Phase: Copying})
 	}
-	for i, host := range layout.Primaries {
+	for i, host := range f.layout.Primaries {
 		var after position
 		if f.at.Shards != nil {
 			after = f.at.Shards[i]
@@ -142,6 +207,9 @@ func (f *follower) connect(ctx context.Context, layout Layout) (replicas []*repl
 		p, err := f.from.openReplica(ctx, host, after)
 		if err != nil {
 			return replicas, err
+		}
+		if p.full {
+			f.snapshots.began()
 		}
 		replicas = append(replicas, p)
 	}
@@ -158,11 +226,11 @@ func (f *follower) begin(ctx context.Context, replicas []*replica) error {
 		if f.at.Shards != nil {
 			f.Warn("all keys are copied again, because " + lost)
 		}
-		if err := f.loadSnapshots(ctx, replicas); err != nil {
+		if err := f.snapshots.ended(f.loadSnapshots(ctx, replicas)); err != nil {
 			return err
 		}
 	}
-	f.at.Shards, f.guarded = nil, true
+	f.at.Shards, f.guarded, f.needsSnapshot = nil, true, false
 	for _, p := range replicas {
 		f.at.Shards = append(f.at.Shards, p.from)
 	}
@@ -174,17 +242,15 @@ func (f *follower) loadSnapshots(ctx context.Context, replicas []*replica) error
 	if err := f.commit(ctx); err != nil {
 		return err
 	}
-	if err := f.insist(ctx, func() error {
-		return f.to.scan(ctx, func(keys []string) error {
-			f.batch.add(append([]string{"del"}, keys...))
-			return f.commit(ctx)
-		})
-	}); err != nil {
+	if err := f.deleteKeys(ctx, nil, func(string) bool { return true }); err != nil {
 		return err
 	}
 	f.guarded = true
-	for _, p := range replicas {
+	for shard, p := range replicas {
 		notes, err := p.snapshot(func(piece rdb.Piece) error {
+			if !f.owns(shard, piece.Key) {
+				return nil
+			}
 			commands, err := f.load(piece)
 			for _, words := range commands {
 				f.batch.add(words)
@@ -204,6 +270,10 @@ func (f *follower) loadSnapshots(ctx context.Context, replicas []*replica) error
 	return nil
 }
 
+// owns reports whether a shard has the slot of a key. While a slot moves, and for a while afterwards, two servers have its keys. What the
+// other one does with its copy, which it deletes in the end, must not reach the namespace.
+func (f *follower) owns(shard int, key string) bool { return f.layout.shardOf(key) == shard }
+
 // sweepTimePerKey is several times what a sweep needs, for as long as none has been timed.
 const sweepTimePerKey = 40 * time.Microsecond
 
@@ -215,75 +285,6 @@ func (f *follower) apply(ctx context.Context) error {
 	}
 	f.Show(f.status)
 	return f.deferExpiries(ctx, time.Since(began))
-}
-
-// mark has the offsets of all primaries at some time after at, or why they are not known.
-type mark struct {
-	at      time.Time
-	offsets []int64
-	err     error
-}
-
-// covers reports whether no offset is beyond those of the mark.
-func (m mark) covers(offsets []int64) bool {
-	for i := range offsets {
-		if m.offsets == nil || offsets[i] > m.offsets[i] {
-			return false
-		}
-	}
-	return true
-}
-
-const probeInterval = 100 * time.Millisecond
-
-// probe sends marks, and at last an error.
-func (r *Redis) probe(ctx context.Context, layout Layout, to chan<- mark) {
-	s, asked := &redisStore{Redis: r}, time.Now()
-	defer s.close()
-	for m := (mark{}); m.err == nil && chans.Await(ctx, time.After(probeInterval)); {
-		if m = (mark{at: time.Now(), err: s.open(ctx)}); m.err == nil && time.Since(asked) > layoutInterval {
-			if now, err := r.Layout(ctx); err == nil { // Redis also serves without its Sentinels
-				s.layout, asked = now, time.Now()
-			}
-		}
-		if m.err == nil && !s.layout.Equal(layout) {
-			m.err = errFailover
-		}
-		for i := 0; i < len(s.conns) && m.err == nil; i++ {
-			stop := context.AfterFunc(ctx, func() { s.conns[i].raw.Close() })
-			info, err := redis.String(s.conns[i].Do("info", "replication"))
-			stop()
-			m.offsets, m.err = append(m.offsets, numberOf(infoField(info, "master_repl_offset"))), err
-		}
-		select {
-		case to <- m:
-		case <-ctx.Done():
-		}
-	}
-}
-
-// progress is how far a session has come, by the clock.
-type progress struct {
-	// ahead has the marks that are not reached yet, and reached is the last one that is. quiet is the first one after the last write.
-	ahead          []mark
-	reached, quiet mark
-	// written has the offsets after the last commands that did more than delete, which is also how keys expire.
-	written []int64
-}
-
-// maxMarks bounds those that are kept. Beyond that, the lag is less exact.
-const maxMarks = 1000
-
-func (p *progress) advance(shards []position) {
-	applied := mark{}
-	for _, at := range shards {
-		applied.offsets = append(applied.offsets, at.Offset)
-	}
-	for ; len(p.ahead) > 0 && applied.covers(p.ahead[0].offsets); p.ahead = p.ahead[1:] {
-		if p.reached = p.ahead[0]; !p.quiet.covers(p.written) {
-			p.quiet = p.reached
-		}
-	}
 }
 
 // follow applies the commands of the primaries.
@@ -306,13 +307,14 @@ func (f *follower) follow(ctx context.Context, replicas []*replica, chunks <-cha
 			// What a primary has sent before it failed is applied first, and the replica's error follows that.
 			if failure = m.err; failure == nil {
 				p.ahead = append(p.ahead[:min(len(p.ahead), maxMarks)], m)
+				f.noteStale(m.stale)
 			} else if marks = nil; len(chunks) > 0 && mayPass(failure) {
 				failure, marks = nil, delayed(m)
 			}
 		case c := <-chunks:
-			failure = f.take(c, p)
+			failure = f.take(ctx, c, p)
 			for failure == nil && !f.batch.full() && len(chunks) > 0 {
-				failure = f.take(<-chunks, p)
+				failure = f.take(ctx, <-chunks, p)
 			}
 		}
 		if _, again := failure.(beginAgain); again || failure != nil && !mayPass(failure) {
@@ -330,6 +332,8 @@ func (f *follower) follow(ctx context.Context, replicas []*replica, chunks <-cha
 			f.status.Lag = max(time.Since(began), quietTime)
 		}
 		switch since := p.reached.at.Sub(stoppedAt); {
+		case p.reached.shuttingDown:
+			return errShutdown
 		case stoppedAt.IsZero() || since < 0:
 		case p.quiet.covers(p.written) && p.reached.at.Sub(p.quiet.at) >= quietTime:
 			return f.finish(ctx)
@@ -337,6 +341,18 @@ func (f *follower) follow(ctx context.Context, replicas []*replica, chunks <-cha
 			return permanent{ErrStillWritten}
 		}
 	}
+}
+
+// noteStale has the status say that the follower waits while its source is a replica without a primary.
+func (f *follower) noteStale(why error) {
+	if why == nil {
+		f.status.Phase, f.status.Problem = Following, ""
+		return
+	}
+	if f.status.Phase != Waiting {
+		f.Warn(why.Error())
+	}
+	f.status.Phase, f.status.Problem = Waiting, why.Error()
 }
 
 // delayed returns a channel that has a mark.
@@ -347,22 +363,36 @@ func delayed(m mark) <-chan mark {
 }
 
 // take adds a chunk to the batch, and returns its error.
-func (f *follower) take(c chunk, p *progress) error {
-	at := &f.at.Shards[c.shard]
-	for _, args := range c.commands {
-		words, err := f.translate(at, args)
+func (f *follower) take(ctx context.Context, c chunk, p *progress) error {
+	for _, cmd := range c.commands {
+		wrote, err := f.takeCommand(ctx, c.shard, cmd)
 		if err != nil {
 			return err
-		} else if words == nil {
-			continue
 		}
-		if f.batch.add(words); words[0] != "del" && words[0] != "unlink" {
-			p.written[c.shard] = c.end
+		if wrote {
+			p.written[c.shard] = cmd.end
 		}
-		f.status.Changes++
+		f.at.Shards[c.shard].Offset = cmd.end
 	}
-	at.Offset = c.end
 	return c.err
+}
+
+// takeCommand adds a command to the batch, and reports whether an application must have sent it.
+func (f *follower) takeCommand(ctx context.Context, shard int, cmd replicated) (wrote bool, _ error) {
+	name, selected := strings.ToLower(string(cmd.args[0])), f.at.Shards[shard].Database
+	switch {
+	case name == "flushall":
+		return true, f.flush(ctx, shard, AllDatabases)
+	case name == "flushdb" && f.from.wants(selected):
+		return true, f.flush(ctx, shard, selected)
+	}
+	words, err := f.translate(shard, cmd.args)
+	if err != nil || words == nil {
+		return false, err
+	}
+	f.batch.add(words)
+	f.status.Changes++
+	return words[0] != "del" && words[0] != "unlink", nil
 }
 
 // finish leaves the namespace to the programs.

@@ -23,8 +23,8 @@ type Options struct {
 	Show func(Status)
 	Warn func(string)
 
-	// leftOut has the causes for which Warn was called.
-	leftOut map[string]bool
+	// warned has the causes for which warnOnce was called.
+	warned map[string]bool
 }
 
 // Phase is a part of a migration.
@@ -69,6 +69,8 @@ var (
 	ErrStillWritten = errors.New("the source is still being written")
 	// ErrUnfinished is the error of one that was stopped before it had all keys.
 	ErrUnfinished = errors.New("the copy is not complete")
+	// ErrUnconfirmed is the error of one that cannot find out whether it has all writes.
+	ErrUnconfirmed = errors.New("the last writes cannot be confirmed")
 )
 
 var errFailover = errors.New("the primaries of Redis have changed")
@@ -95,14 +97,21 @@ func (o *Options) leaveOut(what, why string) error {
 	if !o.Partial {
 		return permanent{fmt.Errorf("%s: %s; to leave such things out, use --partial", what, why)}
 	}
-	if o.leftOut == nil {
-		o.leftOut = map[string]bool{}
-	}
-	if !o.leftOut[why] && len(o.leftOut) < 100 {
-		o.leftOut[why] = true
-		o.Warn(fmt.Sprintf("left out, now and from now on: %s: %s", what, why))
-	}
+	o.warnOnce(why, fmt.Sprintf("left out, now and from now on: %s: %s", what, why))
 	return nil
+}
+
+// maxWarnings bounds the causes that warnOnce remembers, and reports.
+const maxWarnings = 100
+
+func (o *Options) warnOnce(cause, text string) {
+	if o.warned == nil {
+		o.warned = map[string]bool{}
+	}
+	if !o.warned[cause] && len(o.warned) < maxWarnings {
+		o.warned[cause] = true
+		o.Warn(text)
+	}
 }
 
 // permanent is an error that another attempt would have, too.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/gomodule/redigo/redis"
@@ -36,7 +37,7 @@ type replica struct {
 	from position
 	full bool
 	in   *bufio.Reader
-	// applied is the offset that the primary is told.
+	// applied is the offset up to which the namespace has the commands.
 	applied atomic.Int64
 	spool   *spool
 	stop    context.CancelFunc
@@ -62,10 +63,10 @@ func (r *Redis) openReplica(ctx context.Context, host string, after position) (*
 	p := &replica{conn: conn, from: after, spool: newSpool()}
 	ctx, p.stop = context.WithCancel(ctx)
 	context.AfterFunc(ctx, func() { conn.raw.Close() })
-	if _, err = conn.Do("replconf", "capa", "eof", "capa", "psync2"); err == nil {
+	if err = r.introduce(conn); err == nil {
 		p.in = bufio.NewReaderSize(p.spool, 256<<10)
 		p.running.Go(func() { p.spool.fill(patient{conn.raw}) })
-		err = p.ask()
+		err = p.ask(ctx)
 	}
 	if _, refused := err.(redis.Error); refused && !mayPass(err) && !strings.HasPrefix(err.Error(), "NOAUTH") {
 		err = permanent{fmt.Errorf("%w: %.100s", errForbidden, err)}
@@ -74,12 +75,46 @@ func (r *Redis) openReplica(ctx context.Context, host string, after position) (*
 		p.close()
 		return nil, fmt.Errorf("%s: %w", r.name(host), err)
 	}
-	p.running.Go(func() {
-		for chans.Await(ctx, time.After(ackInterval)) && p.send("replconf", "ack", p.applied.Load()) == nil {
-		}
-	})
 	return p, nil
 }
+
+// introduce tells a primary what kind of replica the follower is.
+func (r *Redis) introduce(conn Conn) error {
+	if _, err := conn.Do("replconf", "capa", "eof", "capa", "psync2"); err != nil {
+		return err
+	}
+	// Without a version, Valkey forks for a snapshot in an old format, and fails if its data does not fit that. Redis refuses the option.
+	if _, err := conn.Do("replconf", "version", "9.0.0"); err != nil && !isRefusal(err) {
+		return err
+	}
+	if r.Mode != "sentinel" && !isWatched(conn) {
+		return nil
+	}
+	// Sentinels remember each replica for good, unless its port is impossible. Other servers keep the default of 0, because clients
+	// that find replicas in INFO may expect digits there.
+	if _, err := conn.Do("replconf", "listening-port", -1); err != nil && !isRefusal(err) {
+		return err
+	}
+	return nil
+}
+
+// isWatched reports whether Sentinels are known to watch a server.
+func isWatched(conn Conn) bool {
+	reply, _ := redis.Values(conn.Do("pubsub", "numsub", "__sentinel__:hello")) // the user need not have the permission
+	return len(reply) == 2 && reply[1] != int64(0)
+}
+
+// acknowledge tells the primary how far the follower is, until the connection ends.
+//
+// FAILOVER hands the writes to the first replica whose offset equals the primary's, and the follower cannot take them (rule 4). So it
+// claims one byte more than it has. No command ends there, so that is never equal, and WAIT counts the follower exactly when it should.
+func (p *replica) acknowledge(ctx context.Context) {
+	for p.send("replconf", "ack", p.applied.Load()+1) == nil && chans.Await(ctx, time.After(ackInterval)) {
+	}
+}
+
+// errHungUp is the error of a connection that Redis has closed.
+var errHungUp = errors.New("the connection was closed by Redis")
 
 // patient is a connection that fails after a long silence.
 type patient struct{ net.Conn }
@@ -88,7 +123,9 @@ type patient struct{ net.Conn }
 func (c patient) Read(into []byte) (int, error) {
 	_ = c.SetReadDeadline(time.Now().Add(primarySilence)) // reading fails if this has
 	n, err := c.Conn.Read(into)
-	if err != nil { // it is no end of a file
+	if err == io.EOF || errors.Is(err, syscall.ECONNRESET) {
+		err = errHungUp
+	} else if err != nil { // it is no end of a file
 		err = fmt.Errorf("the connection to Redis has broken: %v", err)
 	}
 	return n, err
@@ -98,7 +135,7 @@ func (p *replica) send(name string, args ...any) error {
 	return errors.Join(p.conn.Send(name, args...), p.conn.Flush())
 }
 
-func (p *replica) ask() error {
+func (p *replica) ask(ctx context.Context) error {
 	history, next := "?", int64(-1)
 	if p.from.History != "" {
 		history, next = p.from.History, p.from.Offset+1
@@ -106,6 +143,7 @@ func (p *replica) ask() error {
 	if err := p.send("psync", history, next); err != nil {
 		return err
 	}
+	p.running.Go(func() { p.acknowledge(ctx) }) // at once: until then Redis assumes the offset 0, which a new server has, too
 	line, err := p.line()
 	switch words := strings.Fields(line); {
 	case err != nil:
@@ -136,10 +174,15 @@ func (p *replica) close() {
 	p.spool.close()
 }
 
+var errNoSnapshot = permanent{errors.New("the snapshot has failed: Redis closed the connection instead of sending it. Each attempt forks Redis, so there is no further one. " +
+	"The log of Redis has the cause, such as too little memory or disk space, or data that needs a newer format, as hash fields that expire do")}
+
 // snapshot reads the one that precedes the commands.
 func (p *replica) snapshot(yield func(rdb.Piece) error) (notes rdb.Notes, _ error) {
 	head, err := p.line()
-	if err != nil {
+	if errors.Is(err, errHungUp) {
+		return notes, errNoSnapshot
+	} else if err != nil {
 		return notes, err
 	} else if head[0] != '$' {
 		return notes, fmt.Errorf("there is no snapshot: %.100s", head)
@@ -157,10 +200,15 @@ func (p *replica) snapshot(yield func(rdb.Piece) error) (notes rdb.Notes, _ erro
 // chunk is some commands of a shard, or why there are no more.
 type chunk struct {
 	shard    int
-	commands [][][]byte
-	// end is the offset after them.
+	commands []replicated
+	err      error
+}
+
+// replicated is a command that a primary has sent.
+type replicated struct {
+	args [][]byte
+	// end is the offset after it.
 	end int64
-	err error
 }
 
 const (
@@ -172,12 +220,18 @@ const (
 
 // read sends the commands, and then an error.
 func (p *replica) read(ctx context.Context, shard int, to chan<- chunk) {
-	for c := (chunk{shard: shard, end: p.from.Offset}); c.err == nil; {
+	for c, end := (chunk{shard: shard}), p.from.Offset; c.err == nil; {
 		c.commands = nil
-		for begin := c.end; c.err == nil && (c.commands == nil || p.in.Buffered() > 0 && len(c.commands) < chunkCommands && c.end-begin < chunkBytes); {
-			words, size, err := readCommand(p.in)
-			if c.err = err; err == nil {
-				c.commands, c.end = append(c.commands, words), c.end+int64(size)
+		for begin := end; len(c.commands) < chunkCommands && end-begin < chunkBytes; {
+			args, size, err := readCommand(p.in)
+			if err != nil {
+				c.err = err
+				break
+			}
+			end += int64(size)
+			c.commands = append(c.commands, replicated{args: args, end: end})
+			if p.in.Buffered() == 0 {
+				break
 			}
 		}
 		select {

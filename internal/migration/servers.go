@@ -94,10 +94,7 @@ func modeOf(conn redis.Conn) string {
 	if mode := cmp.Or(infoField(info, "redis_mode"), infoField(info, "server_mode")); mode != "" {
 		return mode
 	}
-	hello, _ := conn.Do("hello", 2)
-	_, rest, _ := strings.Cut(fmt.Sprintf("%s", hello), " mode ")
-	mode, _, _ := strings.Cut(rest, " ")
-	return mode
+	return helloField(conn, "mode")
 }
 
 // infoField returns a field of a reply to INFO, or "".
@@ -290,10 +287,11 @@ func (r *Redis) CheckSettled(conn redis.Conn, before Layout) error {
 	}
 	nodes, err := redis.String(conn.Do("cluster", "nodes"))
 	if err != nil {
-		return err
+		return fmt.Errorf("cannot tell whether slots of the Redis Cluster are moving: %w", err)
 	}
 	now, _, err := r.askCluster(conn)
-	if err == nil && (strings.Contains(nodes, "->-") || !now.Equal(before)) {
+	moving := strings.Contains(nodes, "->-") || strings.Contains(nodes, "-<-")
+	if err == nil && (moving || !now.Equal(before)) {
 		return errors.New("slots of the Redis Cluster are moving, so keys may have been missed: wait until that has ended")
 	}
 	return err

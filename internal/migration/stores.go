@@ -239,9 +239,9 @@ type Namespace struct {
 
 func (n Namespace) spell(key string) string { return key }
 
-// page returns the next records, without their values. The follower's own are left out.
-func (n Namespace) page(ctx context.Context, token []byte) ([]client.Record, []byte, error) {
-	page, next, err := n.Client.ScanPage(ctx, client.Range{KeysOnly: true}, token, client.Namespace(n.Name), client.R("quorum"))
+// page returns the next records with a prefix, without their values. The follower's own are left out.
+func (n Namespace) page(ctx context.Context, prefix, token []byte) ([]client.Record, []byte, error) {
+	page, next, err := n.Client.ScanPage(ctx, client.Range{Prefix: prefix, KeysOnly: true}, token, client.Namespace(n.Name), client.R("quorum"))
 	return slices.DeleteFunc(page, func(r client.Record) bool { return !isUsers(r.Key) }), next, err
 }
 
@@ -250,9 +250,9 @@ func isUsers(key []byte) bool {
 	return ok
 }
 
-func (n Namespace) records(ctx context.Context, yield func([]client.Record) error) error {
+func (n Namespace) records(ctx context.Context, prefix []byte, yield func([]client.Record) error) error {
 	for token, more := []byte(nil), true; more; more = len(token) > 0 {
-		page, next, err := n.page(ctx, token)
+		page, next, err := n.page(ctx, prefix, token)
 		if token = next; err == nil && len(page) > 0 {
 			err = yield(page)
 		}
@@ -264,7 +264,11 @@ func (n Namespace) records(ctx context.Context, yield func([]client.Record) erro
 }
 
 func (n Namespace) scan(ctx context.Context, yield func([]string) error) error {
-	return n.records(ctx, func(page []client.Record) error {
+	return n.scanPrefix(ctx, nil, yield)
+}
+
+func (n Namespace) scanPrefix(ctx context.Context, prefix []byte, yield func([]string) error) error {
+	return n.records(ctx, prefix, func(page []client.Record) error {
 		return yield(topology.Convert(page, func(r client.Record) string { return string(r.Key) }))
 	})
 }

@@ -31,9 +31,9 @@ func writes(words []string) bool {
 	return cmd != nil && cmd.Has(engine.Writes)
 }
 
-// translate returns what a namespace has to run for a command of a primary, or nil. at follows the SELECTs.
-func (f *follower) translate(at *position, args [][]byte) ([]string, error) {
-	name, cmd := strings.ToLower(string(args[0])), engine.Find(args)
+// translate returns what a namespace has to run for a command of a primary, or nil. The position of the shard follows the SELECTs.
+func (f *follower) translate(shard int, args [][]byte) ([]string, error) {
+	at, name, cmd := &f.at.Shards[shard], strings.ToLower(string(args[0])), engine.Find(args)
 	switch name {
 	case "select":
 		at.Database = int(numberOf(string(args[len(args)-1])))
@@ -43,7 +43,12 @@ func (f *follower) translate(at *position, args [][]byte) ([]string, error) {
 	case "function":
 		f.Warn(hasFunctions)
 		return nil, nil
-	case "flushall", "swapdb", "restore-asking", "trimslots", "sflush", "cluster":
+	case "swapdb":
+		if !slices.ContainsFunc(args[1:], func(number []byte) bool { return f.from.wants(int(numberOf(string(number)))) }) {
+			return nil, nil
+		}
+		return nil, beginAgain("Redis has run SWAPDB")
+	case "restore-asking", "trimslots", "sflush", "cluster":
 		return nil, beginAgain("Redis has run " + strings.ToUpper(name))
 	case "move", "copy":
 		return f.betweenDatabases(at.Database, name, textsOf(args))
@@ -51,14 +56,15 @@ func (f *follower) translate(at *position, args [][]byte) ([]string, error) {
 	switch {
 	case !f.from.wants(at.Database):
 		return nil, nil
-	case name == "flushdb":
-		return nil, beginAgain("Redis has run FLUSHDB")
 	case cmd != nil && cmd.Has(engine.Script):
 		return nil, permanent{errors.New("scripts come instead of their effects: set lua-replicate-commands of Redis to yes")}
 	case cmd == nil || !cmd.NamesKeys() || !cmd.Fits(args):
 		return nil, f.leaveOut(fmt.Sprintf("key %.100q", args[min(1, len(args)-1)]), fmt.Sprintf("Kvasir lacks the command %.40s", strings.ToUpper(name)))
 	}
 	words, keys := textsOf(args), cmd.Keys(args)
+	if len(keys) > 0 && !f.owns(shard, string(keys[0])) {
+		return nil, nil
+	}
 	for i, next := 1, 0; i < len(args) && next < len(keys); i++ {
 		if &args[i][:1][0] == &keys[next][:1][0] { // a value may be equal to a key
 			var err error

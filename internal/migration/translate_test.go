@@ -14,6 +14,14 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
 
+// translator returns a follower that can only translate.
+func translator(wanted, selected int) *follower {
+	return &follower{
+		Options: &Options{Warn: func(string) {}}, from: &Redis{Database: wanted}, expiries: newExpiries(math.MaxInt64, 0),
+		at: checkpoint{Shards: []position{{Database: selected}}},
+	}
+}
+
 // These are the forms that the installed Redis does not send, or that depend on the database. The time is 946684800000.
 func TestTranslate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -37,11 +45,12 @@ func TestTranslate(t *testing.T) {
 			{20, 20, "MOVE a 1", "[del a]"},
 			{20, 1, "MOVE a 20", "has come from another database"},
 			{20, 1, "FLUSHDB", "[] <nil>"},
-			{20, 1, "SWAPDB 1 2", "SWAPDB"},
+			{20, 1, "SWAPDB 1 2", "[] <nil>"},
+			{20, 1, "SWAPDB 1 20", "SWAPDB"},
 		} {
-			f := &follower{Options: &Options{}, from: &Redis{Database: c.wanted}, expiries: newExpiries(math.MaxInt64, 0)}
+			f := translator(c.wanted, c.selected)
 			args, _, _ := readCommand(bufio.NewReader(bytes.NewReader(resp.Encode(strings.Fields(c.command)...))))
-			if got := fmt.Sprintln(f.translate(&position{Database: c.selected}, args)); !strings.Contains(got, c.want) {
+			if got := fmt.Sprintln(f.translate(0, args)); !strings.Contains(got, c.want) {
 				t.Errorf("%s: got %s, want %s", c.command, got, c.want)
 			}
 		}
@@ -53,9 +62,9 @@ func FuzzCommands(f *testing.F) {
 		f.Add(resp.Encode(strings.Fields(line)...))
 	}
 	f.Fuzz(func(t *testing.T, stream []byte) {
-		follower := &follower{Options: &Options{Warn: func(string) {}}, from: &Redis{Database: AllDatabases}, expiries: newExpiries(math.MaxInt64, 0)}
+		follower := translator(AllDatabases, 1)
 		if args, size, err := readCommand(bufio.NewReader(bytes.NewReader(stream))); err == nil {
-			if _, _ = follower.translate(&position{Database: 1}, args); size > len(stream) {
+			if _, _ = follower.translate(0, args); size > len(stream) {
 				t.Errorf("%d bytes of %d", size, len(stream))
 			}
 		}

@@ -135,6 +135,8 @@ func (m *move) end(r migration.Result, err error) error {
 		return fmt.Errorf("do not switch: %s is still being written; run the command again, and stop all writers before you stop it", m.from)
 	case errors.Is(err, migration.ErrUnfinished):
 		return fmt.Errorf("do not switch: %w; run the command again", err)
+	case errors.Is(err, migration.ErrUnconfirmed):
+		return fmt.Errorf("do not switch: %w; run the command again", err)
 	case err != nil:
 		return err
 	case len(r.Refused) > 0:

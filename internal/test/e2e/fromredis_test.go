@@ -59,6 +59,7 @@ begin import redis://127.0.0.1:$S --follow -n r; in_step
 refused end; grep 'do not switch' run.log
 begin import redis://127.0.0.1:$S --follow -n r; in_step
 touch stop; wait $writing; end
+refused grep 'known-replica .* 0$' sentinel.conf
 kvctl compare redis://127.0.0.1:$S -n r
 [ "$(redis-cli -p $B get total)" = "$(kvctl get total -n r)" ] && [ $(kvctl get total -n r) -gt 1000 ]
 [ $(redis-cli -p $R -n 2 ttl limit000000000001) -le 30 ]
@@ -81,7 +82,7 @@ refused kvctl import $address --dry-run
 refused kvctl import $address --follow
 redis-cli -p $A del $(head -c 5000 /dev/zero | tr '\0' k)
 begin import $address --follow; in_step
-redis-cli -p $A -n 5 set doomed 1; redis-cli -p $A -n 5 flushdb; redis-cli -p $A lpop jobs
+redis-cli -p $A -n 5 set doomed 1; redis-cli -p $A -n 5 flushdb; redis-cli -p $A swapdb 3 4; redis-cli -p $A lpop jobs
 within kvctl compare $address; end
 
 kvctl put extra 1; kvctl del top; kvctl put key:7 other; kvctl ttl session 1h
@@ -92,7 +93,7 @@ kvctl incr later; end
 kvctl compare $address; says $A 1 get later
 server $B; kvctl export redis://127.0.0.1:$B; kvctl compare redis://127.0.0.1:$B
 refused kvctl export redis://127.0.0.1:$B/7`,
-		"stream", "0 keys would be refused", "more than 4096 bytes", "MOVE", "because Redis has run FLUSHDB", "safe to switch: namespace default", "safe to switch: redis://",
+		"stream", "0 keys would be refused", "more than 4096 bytes", "MOVE", "because Redis has run SWAPDB", "safe to switch: namespace default", "safe to switch: redis://",
 		"only in Kvasir", "only in Redis", "the values differ", "expires at", "4 different", "were left out")
 }
 
