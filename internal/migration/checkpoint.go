@@ -7,11 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
@@ -34,6 +36,8 @@ type checkpoint struct {
 	Lead      time.Duration
 	// Batch counts the batches.
 	Batch uint64
+	// LeftOut is what the namespace lacks of the snapshots and of the commands since.
+	LeftOut LeftOut `json:",omitzero"`
 }
 
 // A batch is sent once it has so much. It then fits into a round of consensus, unless its commands are large.
@@ -64,32 +68,81 @@ var errTakenOver = permanent{errors.New("another follower has taken the namespac
 
 // commit applies the batch together with the checkpoint, exactly once (rule 1).
 func (f *follower) commit(ctx context.Context) error {
-	next, safeUntil := f.at, f.stored.SafeUntil
-	next.Shards, next.SafeUntil, next.Lead, next.Batch = slices.Clone(f.at.Shards), f.expiries.safeUntil, f.expiries.lead, f.stored.Batch+1
-	if f.batch.commands == nil && slices.Equal(next.Shards, f.stored.Shards) && next.SafeUntil == safeUntil && next.Writer == f.stored.Writer {
+	commands, safeUntil := f.batch.commands, f.stored.SafeUntil
+	f.batch = batch{}
+	unchanged := slices.Equal(f.at.Shards, f.stored.Shards) && f.expiries.safeUntil == safeUntil && f.at.Writer == f.stored.Writer && f.at.LeftOut == f.stored.LeftOut
+	if commands == nil && unchanged {
 		return nil
 	}
-	encoded, err := json.Marshal(next)
-	if err == nil {
-		err = f.swap(ctx, string(encoded))
+	_, err := f.store(ctx, commands, nil)
+	if failed, is := failedCommand(err); is {
+		err = f.storeAllBut(ctx, failed, commands)
 	}
-	if err != nil {
-		return err
-	}
-	if f.stored = next; isPast(safeUntil) && f.guarded {
+	if err == nil && isPast(safeUntil) && f.guarded {
 		return errExpired
 	}
-	return nil
+	return err
+}
+
+// commandFailure matches the refusal of a program in which a command has replied with an error.
+var commandFailure = regexp.MustCompile(`([A-Z]+) of (key "(?:[^"\\]|\\.)*"): ((?:ERR|WRONGTYPE|NOGROUP|BUSYGROUP|INVALIDOBJ) (?s:.*)); nothing was written`)
+
+// failedCommand describes the command for which a batch was refused, if there is one. It has an option that Kvasir lacks, or needs a key
+// that was left out.
+func failedCommand(err error) (omission, bool) {
+	if !errors.Is(err, client.ErrInvalidArgument) {
+		return omission{}, false
+	}
+	m := commandFailure.FindStringSubmatch(err.Error())
+	if m == nil {
+		return omission{}, false
+	}
+	return omission{count: LeftOut{Commands: 1}, what: m[2], why: fmt.Sprintf("Kvasir cannot repeat the %s that Redis has run (%.200s)", m[1], m[3])}, true
+}
+
+// storeAllBut leaves out the commands of a batch that fail. The checkpoint of the batch counts the one that is known, and the next
+// checkpoint the others. So the count is too low if the reply is lost, but never 0.
+func (f *follower) storeAllBut(ctx context.Context, failed omission, commands [][]string) error {
+	if err := f.omit(failed); err != nil {
+		return err
+	}
+	replies, err := f.store(ctx, nil, commands)
+	failures := int64(0)
+	for _, reply := range replies {
+		if _, is := reply.(dump.Refusal); is {
+			failures++
+		}
+	}
+	f.at.LeftOut.Commands += max(failures-1, 0)
+	return err
+}
+
+// store is swap for the next checkpoint.
+func (f *follower) store(ctx context.Context, required, optional [][]string) (replies []any, _ error) {
+	next := f.at
+	next.Shards, next.SafeUntil, next.Lead, next.Batch = slices.Clone(f.at.Shards), f.expiries.safeUntil, f.expiries.lead, f.stored.Batch+1
+	encoded, err := json.Marshal(next)
+	if err == nil {
+		replies, err = f.swap(ctx, string(encoded), required, optional)
+	}
+	if err == nil {
+		f.stored = next
+	}
+	return replies, err
 }
 
 const errExpired = beginAgain("keys may have expired in Kvasir before Redis' changes of them had arrived")
 
-// swap sends the batch, with a value for the checkpoint, until its outcome is known.
-func (f *follower) swap(ctx context.Context, value string) error {
-	call := client.RedisCall{Key: []byte(checkpointKey), Writes: true, Commands: slices.Insert(f.batch.commands, 0, []string{"checkpoint", checkpointKey, f.encoded, value})}
-	f.batch = batch{}
+// swap sends commands, with a value for the checkpoint, until the outcome is known. If a required command fails, nothing is written.
+// The optional ones stand before CHECKPOINT, where a failure is only a reply. There are no replies if they were lost.
+func (f *follower) swap(ctx context.Context, value string, required, optional [][]string) (replies []any, _ error) {
+	commands := slices.Concat(optional, [][]string{{"checkpoint", checkpointKey, f.encoded, value}}, required)
+	call := client.RedisCall{Key: []byte(checkpointKey), Writes: true, Commands: commands}
 	err := f.insist(ctx, func() error {
-		_, err := f.to.Client.Redis(ctx, call, client.Namespace(f.to.Name))
+		reply, err := f.to.Client.Redis(ctx, call, client.Namespace(f.to.Name))
+		if err == nil && optional != nil {
+			replies, _ = dump.Parse(reply).([]any)
+		}
 		if err == nil || !strings.Contains(err.Error(), string(engine.ErrCheckpoint)) {
 			return err
 		}
@@ -102,9 +155,9 @@ func (f *follower) swap(ctx context.Context, value string) error {
 	if err == nil {
 		f.encoded = value
 	} else if strings.Contains(err.Error(), "command 1 is unknown") {
-		return permanent{errors.New("the cluster runs an older version of Kvasir, which cannot follow: upgrade all of its nodes first")}
+		return nil, permanent{errors.New("the cluster runs an older version of Kvasir, which cannot follow: upgrade all of its nodes first")}
 	}
-	return err
+	return replies, err
 }
 
 func (f *follower) readCheckpoint(ctx context.Context) (client.Value, error) {

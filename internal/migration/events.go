@@ -70,7 +70,7 @@ func (s *redisStore) checkEvents(ctx context.Context, o *Options) error {
 		spaces, _ := Keyspaces(conn) // a scan says so if it needs them
 		for _, space := range spaces {
 			if space.ExpiringHashes > 0 && (s.Database == AllDatabases || s.Database == space.Database) {
-				return o.leaveOut(fmt.Sprintf("%d keys of database %d", space.ExpiringHashes, space.Database), rdb.FieldsExpire)
+				return o.leaveOut(&LeftOut{}, omission{what: fmt.Sprintf("%d keys of database %d", space.ExpiringHashes, space.Database), why: rdb.FieldsExpire})
 			}
 		}
 	}

@@ -17,6 +17,9 @@ import (
 // deferral is what is added to such an expiry: some 4,460 years, in milliseconds.
 const deferral = 1 << 47
 
+// lastExpiry is the end of the year 9999. A namespace stores it instead of later ones.
+const lastExpiry = 253_402_300_799_999
+
 func isDeferred(at int64) bool { return deferral <= at && at < deferral+2*time.Now().UnixMilli() }
 
 const (

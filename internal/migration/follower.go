@@ -31,6 +31,8 @@ type follower struct {
 	batch      batch
 	expiries   expiries
 	snapshots  snapshotPacer
+	// arrived is when the command that is being translated has come from Redis.
+	arrived time.Time
 	// claimed is set once the namespace is this follower's. guarded is set while no key of it may expire.
 	claimed, guarded bool
 	// needsSnapshot is set from when the commands after the checkpoint are known to be of no use, until a snapshot is loaded.
@@ -46,12 +48,15 @@ func Follow(ctx context.Context, r *Redis, n Namespace, o Options) (Result, erro
 	for problem := ""; ; {
 		err := f.session(ctx)
 		why, again := errors.AsType[beginAgain](err)
+		_, blocked := errors.AsType[impassable](err)
 		switch {
 		case errors.Is(err, errForbidden) && !f.claimed:
 			o.Warn(fmt.Sprintf("%s. %s", err, withoutReplication))
 			return followEvents(ctx, r, n, &o)
+		case blocked:
+			return Result{}, errors.Join(err, f.discardPosition(ctx))
 		case err == nil || !mayPass(err) || ctx.Err() != nil:
-			return Result{Keys: f.status.Keys, Changes: f.status.Changes}, err
+			return Result{Keys: f.status.Keys, Changes: f.status.Changes, LeftOut: f.at.LeftOut}, err
 		case o.stopped() && errors.Is(err, context.Canceled):
 			return Result{}, ErrUnfinished
 		case o.stopped():
@@ -65,13 +70,19 @@ func Follow(ctx context.Context, r *Redis, n Namespace, o Options) (Result, erro
 				o.Warn(problem + "; trying again")
 			}
 			if f.claimed && f.at.Shards != nil { // the batch is dropped
-				f.at.Shards = slices.Clone(f.stored.Shards)
+				f.at.Shards, f.at.LeftOut = slices.Clone(f.stored.Shards), f.stored.LeftOut
 			}
 		}
 		if !f.rest(ctx) {
 			return Result{}, cmp.Or(ctx.Err(), ErrUnfinished)
 		}
 	}
+}
+
+// discardPosition makes the next follower begin with a snapshot.
+func (f *follower) discardPosition(ctx context.Context) error {
+	f.batch, f.at.Shards, f.guarded = batch{}, nil, false
+	return f.commit(ctx)
 }
 
 // rest waits between two sessions, and reports whether another one should begin.
@@ -183,6 +194,8 @@ func (f *follower) prepare(ctx context.Context) error {
 		return beginAgain("the slots or the database of Redis are other ones")
 	case isPast(f.stored.SafeUntil):
 		return errExpired
+	case f.at.LeftOut.Any() && !f.Partial:
+		return beginAgain("an earlier run with --partial has left something out")
 	}
 	return nil
 }
@@ -238,7 +251,8 @@ func (f *follower) begin(ctx context.Context, replicas []*replica) error {
 }
 
 func (f *follower) loadSnapshots(ctx context.Context, replicas []*replica) error {
-	f.at.Shards, f.status, f.expiries = nil, Status{Phase: Copying}, newExpiries(math.MaxInt64, 0)
+	f.at.Shards, f.at.LeftOut = nil, LeftOut{}
+	f.status, f.expiries = Status{Phase: Copying}, newExpiries(math.MaxInt64, 0)
 	if err := f.commit(ctx); err != nil {
 		return err
 	}
@@ -246,6 +260,7 @@ func (f *follower) loadSnapshots(ctx context.Context, replicas []*replica) error
 		return err
 	}
 	f.guarded = true
+	libraries := int64(0)
 	for shard, p := range replicas {
 		notes, err := p.snapshot(func(piece rdb.Piece) error {
 			if !f.owns(shard, piece.Key) {
@@ -263,9 +278,11 @@ func (f *follower) loadSnapshots(ctx context.Context, replicas []*replica) error
 		})
 		if err != nil {
 			return err
-		} else if notes.Functions > 0 {
-			f.Warn(hasFunctions)
 		}
+		libraries = max(libraries, int64(notes.Functions)) // each shard has them all
+	}
+	if libraries > 0 {
+		return f.omit(functionsOmission(libraries))
 	}
 	return nil
 }
@@ -386,13 +403,19 @@ func (f *follower) takeCommand(ctx context.Context, shard int, cmd replicated) (
 	case name == "flushdb" && f.from.wants(selected):
 		return true, f.flush(ctx, shard, selected)
 	}
-	words, err := f.translate(shard, cmd.args)
-	if err != nil || words == nil {
+	f.arrived = cmd.arrived
+	before := f.at.LeftOut
+	commands, err := f.translate(ctx, shard, cmd.args)
+	if err != nil {
 		return false, err
 	}
-	f.batch.add(words)
-	f.status.Changes++
-	return words[0] != "del" && words[0] != "unlink", nil
+	for _, words := range commands {
+		f.batch.add(words)
+	}
+	if len(commands) > 0 {
+		f.status.Changes++
+	}
+	return f.at.LeftOut != before || (len(commands) > 0 && !isDeletion(commands[0])), nil
 }
 
 // finish leaves the namespace to the programs.
@@ -404,5 +427,6 @@ func (f *follower) finish(ctx context.Context) error {
 	if err := f.restoreExpiries(ctx); err != nil {
 		return err
 	}
-	return f.swap(ctx, "")
+	_, err := f.swap(ctx, "", nil, nil)
+	return err
 }

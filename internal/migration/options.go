@@ -2,7 +2,6 @@ package migration
 
 import (
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 
@@ -59,6 +58,8 @@ type Result struct {
 	Extra, Outside int
 	// Refused has an error for each key that is missing in the target, or incomplete.
 	Refused []error
+	// LeftOut includes what earlier runs have left out since the last copy of all keys.
+	LeftOut LeftOut
 }
 
 // The ends of a migration after which programs must not switch.
@@ -90,15 +91,6 @@ func (o *Options) stopped() bool {
 	default:
 		return false
 	}
-}
-
-// leaveOut returns the error for something that Kvasir lacks. With Partial, it warns once for each cause instead.
-func (o *Options) leaveOut(what, why string) error {
-	if !o.Partial {
-		return permanent{fmt.Errorf("%s: %s; to leave such things out, use --partial", what, why)}
-	}
-	o.warnOnce(why, fmt.Sprintf("left out, now and from now on: %s: %s", what, why))
-	return nil
 }
 
 // maxWarnings bounds the causes that warnOnce remembers, and reports.

@@ -208,7 +208,8 @@ type chunk struct {
 type replicated struct {
 	args [][]byte
 	// end is the offset after it.
-	end int64
+	end     int64
+	arrived time.Time
 }
 
 const (
@@ -229,7 +230,7 @@ func (p *replica) read(ctx context.Context, shard int, to chan<- chunk) {
 				break
 			}
 			end += int64(size)
-			c.commands = append(c.commands, replicated{args: args, end: end})
+			c.commands = append(c.commands, replicated{args: args, end: end, arrived: p.spool.arrivalBefore(p.in.Buffered())})
 			if p.in.Buffered() == 0 {
 				break
 			}
@@ -242,7 +243,7 @@ func (p *replica) read(ctx context.Context, shard int, to chan<- chunk) {
 	}
 }
 
-var errProtocol = permanent{fmt.Errorf("what Redis sends is no command, or one of more than %d MiB", maxCommandBytes>>20)}
+var errProtocol = impassable{fmt.Errorf("what Redis sends is no command, or one of more than %d MiB", maxCommandBytes>>20)}
 
 // readCommand reads an array of strings. Each has memory of its own, also if it is empty.
 func readCommand(in *bufio.Reader) (words [][]byte, size int, _ error) {

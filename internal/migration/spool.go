@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"sync"
+	"time"
 )
 
 // spool is a pipe through temporary files. Redis drops a replica that leaves much unread, and Kvasir takes a snapshot more slowly than Redis
@@ -16,8 +17,20 @@ type spool struct {
 		// segments has the files that are not read to their ends. err is why no more will come.
 		segments []*segment
 		err      error
+		// arrivals says when the bytes have come that may still be asked about.
+		arrivals []arrival
 	}
+	// written belongs to the goroutine that fills, and read to the one that reads.
+	written, read int64
 }
+
+// arrival says that the bytes from an offset on have come within arrivalInterval after a time.
+type arrival struct {
+	offset int64
+	at     time.Time
+}
+
+const arrivalInterval = 100 * time.Millisecond
 
 type segment struct {
 	*os.File
@@ -66,6 +79,10 @@ func (s *spool) append(last *segment, b []byte) (*segment, error) {
 	if last.written += int64(n); fresh {
 		s.mu.segments = append(s.mu.segments, last)
 	}
+	if all := s.mu.arrivals; len(all) == 0 || time.Since(all[len(all)-1].at) >= arrivalInterval {
+		s.mu.arrivals = append(all, arrival{offset: s.written, at: time.Now()})
+	}
+	s.written += int64(n)
 	s.mu.more.Signal()
 	return last, err
 }
@@ -86,7 +103,20 @@ func (s *spool) Read(into []byte) (int, error) {
 	}
 	n, err := first.ReadAt(into[:min(int64(len(into)), unread)], first.read)
 	first.read += int64(n)
+	s.read += int64(n)
 	return n, err
+}
+
+// arrivalBefore returns when the last byte has come that was read, not counting some that the reader has only buffered. Redis 6 sends
+// expiries as times to live, which must not begin anew when a follower that is behind applies them.
+// REQUIRES: there is such a byte, and it is not before that of the last call.
+func (s *spool) arrivalBefore(buffered int) time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.mu.arrivals) > 1 && s.mu.arrivals[1].offset < s.read-int64(buffered) {
+		s.mu.arrivals = s.mu.arrivals[1:]
+	}
+	return s.mu.arrivals[0].at
 }
 
 func (s *spool) await() (_ *segment, unread int64, _ error) {

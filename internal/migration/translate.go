@@ -1,12 +1,13 @@
 package migration
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
@@ -31,9 +32,9 @@ func writes(words []string) bool {
 	return cmd != nil && cmd.Has(engine.Writes)
 }
 
-// translate returns what a namespace has to run for a command of a primary, or nil. The position of the shard follows the SELECTs.
-func (f *follower) translate(shard int, args [][]byte) ([]string, error) {
-	at, name, cmd := &f.at.Shards[shard], strings.ToLower(string(args[0])), engine.Find(args)
+// translate returns what a namespace has to run for a command of a primary. The position of the shard follows the SELECTs.
+func (f *follower) translate(ctx context.Context, shard int, args [][]byte) ([][]string, error) {
+	at, name := &f.at.Shards[shard], strings.ToLower(string(args[0]))
 	switch name {
 	case "select":
 		at.Database = int(numberOf(string(args[len(args)-1])))
@@ -41,7 +42,9 @@ func (f *follower) translate(shard int, args [][]byte) ([]string, error) {
 	case "ping", "replconf", "multi", "exec", "publish", "spublish", "script":
 		return nil, nil
 	case "function":
-		f.Warn(hasFunctions)
+		if len(args) > 1 && isWord(args[1], "load", "restore") {
+			return nil, f.omit(functionsOmission(1))
+		}
 		return nil, nil
 	case "swapdb":
 		if !slices.ContainsFunc(args[1:], func(number []byte) bool { return f.from.wants(int(numberOf(string(number)))) }) {
@@ -51,53 +54,136 @@ func (f *follower) translate(shard int, args [][]byte) ([]string, error) {
 	case "restore-asking", "trimslots", "sflush", "cluster":
 		return nil, beginAgain("Redis has run " + strings.ToUpper(name))
 	case "move", "copy":
-		return f.betweenDatabases(at.Database, name, textsOf(args))
+		return f.betweenDatabases(shard, name, textsOf(args))
 	}
+	if !f.from.wants(at.Database) {
+		return nil, nil
+	}
+	if cmd := engine.Find(args); cmd != nil && cmd.Has(engine.Script) {
+		return nil, impassable{errors.New("scripts come instead of their effects: set lua-replicate-commands of Redis to yes")}
+	}
+	r := rewrite(name, args)
+	if r.withGroups != nil {
+		has, err := f.hasGroups(ctx, at.Database, string(args[1]))
+		if err != nil {
+			return nil, err
+		}
+		if has {
+			r = *r.withGroups
+		}
+	}
+	if r.unsupported != "" {
+		f.warnOfUnsupported(r.unsupported)
+	}
+	if r.lacks != "" {
+		if err := f.omit(commandOmission(string(args[1]), r.lacks)); err != nil {
+			return nil, err
+		}
+	}
+	var commands [][]string
+	for _, args := range r.commands {
+		words, err := f.withStoredKeys(shard, args)
+		if err != nil {
+			return nil, err
+		}
+		if words != nil {
+			commands = append(commands, f.adapt(at.Database, words)...)
+		}
+	}
+	return commands, nil
+}
+
+// hasGroups reports whether a key is a stream with consumer groups after the commands so far, which it applies for that.
+func (f *follower) hasGroups(ctx context.Context, number int, key string) (bool, error) {
+	stored, err := f.keyOf(number, key)
+	if err != nil { // the command is left out anyway
+		return false, nil
+	}
+	if err := f.apply(ctx); err != nil {
+		return false, err
+	}
+	var groups []any
+	err = f.insist(ctx, func() error {
+		replies, err := f.to.run(ctx, []command{{stored, []string{"xinfo", "groups", stored}}})
+		groups, _ = replies[0].([]any)
+		return err
+	})
+	return len(groups) > 0, err
+}
+
+// omit leaves something out, and counts it in the checkpoint.
+func (f *follower) omit(one omission) error { return f.leaveOut(&f.at.LeftOut, one) }
+
+func (f *follower) warnOfUnsupported(command string) {
+	f.warnOnce(command, "an application sends "+command+", which Kvasir lacks: the follower copies its effect, but it will fail after the switch")
+}
+
+// withStoredKeys returns a command with the keys of the namespace, or nil if it is not applied.
+func (f *follower) withStoredKeys(shard int, args [][]byte) ([]string, error) {
+	words, cmd := textsOf(args), engine.Find(args)
+	words[0] = strings.ToLower(words[0])
+	if cmd == nil || !cmd.NamesKeys() || !cmd.Fits(args) {
+		return nil, f.omit(commandOmission(words[min(1, len(words)-1)], fmt.Sprintf("Kvasir lacks the command %.40s", strings.ToUpper(words[0]))))
+	}
+	keys, number := cmd.Keys(args), f.at.Shards[shard].Database
 	switch {
-	case !f.from.wants(at.Database):
+	case len(keys) == 0:
+		return words, nil
+	case !f.owns(shard, string(keys[0])):
 		return nil, nil
-	case cmd != nil && cmd.Has(engine.Script):
-		return nil, permanent{errors.New("scripts come instead of their effects: set lua-replicate-commands of Redis to yes")}
-	case cmd == nil || !cmd.NamesKeys() || !cmd.Fits(args):
-		return nil, f.leaveOut(fmt.Sprintf("key %.100q", args[min(1, len(args)-1)]), fmt.Sprintf("Kvasir lacks the command %.40s", strings.ToUpper(name)))
-	}
-	words, keys := textsOf(args), cmd.Keys(args)
-	if len(keys) > 0 && !f.owns(shard, string(keys[0])) {
-		return nil, nil
+	case isDeletion(words):
+		return f.deletion(number, words[1:]), nil
+	case slices.ContainsFunc(args, func(word []byte) bool { return len(word) > maxValueBytes }) && words[0] != "restore":
+		return nil, f.omit(commandOmission(string(keys[0]), tooLarge))
 	}
 	for i, next := 1, 0; i < len(args) && next < len(keys); i++ {
 		if &args[i][:1][0] == &keys[next][:1][0] { // a value may be equal to a key
-			var err error
-			if words[i], err = f.keyOf(at.Database, words[i]); err != nil {
-				return nil, err
+			stored, err := f.keyOf(number, words[i])
+			if err != nil {
+				return nil, f.omit(commandOmission(words[i], err.Error()))
 			}
+			words[i] = stored
 			next++
 		}
 	}
-	words[0] = name
-	return f.adapt(at.Database, words), nil
+	return words, nil
 }
 
-const hasFunctions = "Redis has functions (FUNCTION LOAD), which Kvasir lacks: their writes are copied, but programs have to use scripts instead"
+const tooLarge = "it has a string of more than 16 MiB, which no cluster accepts"
 
+func isDeletion(words []string) bool { return words[0] == "del" || words[0] == "unlink" }
+
+// deletion returns the command that deletes some keys, or nil. A key that has no place in the namespace is not there.
+func (f *follower) deletion(number int, keys []string) []string {
+	words := []string{"del"}
+	for _, key := range keys {
+		if stored, err := f.keyOf(number, key); err == nil {
+			words = append(words, stored)
+		}
+	}
+	if len(words) == 1 {
+		return nil
+	}
+	return words
+}
+
+// keyOf returns the key of the namespace for one of Redis, or why there is none.
 func (f *follower) keyOf(number int, key string) (string, error) {
 	stored, err := f.from.stored(number, key)
 	if err == nil && len(stored) > topology.MaxKeyBytes {
-		err = errLongKey
+		return "", errLongKey
 	}
-	if err != nil {
-		return "", permanent{fmt.Errorf("key %.100q: %w", key, err)}
-	}
-	return stored, nil
+	return stored, err
 }
 
 var errLongKey = fmt.Errorf("it has more than %d bytes: rename it", topology.MaxKeyBytes)
 
 // betweenDatabases translates MOVE and COPY.
-func (f *follower) betweenDatabases(source int, name string, words []string) ([]string, error) {
+func (f *follower) betweenDatabases(shard int, name string, words []string) ([][]string, error) {
 	if len(words) < 3 {
 		return nil, errProtocol
 	}
+	source := f.at.Shards[shard].Database
 	target, destination := source, words[2]
 	if name == "move" {
 		target, destination = int(numberOf(words[2])), words[1]
@@ -107,16 +193,20 @@ func (f *follower) betweenDatabases(source int, name string, words []string) ([]
 	from, fromErr := f.keyOf(source, words[1])
 	to, toErr := f.keyOf(target, destination)
 	switch has, gets := f.from.wants(source), f.from.wants(target); {
+	case !f.owns(shard, words[1]):
+		return nil, nil
 	case !has && gets:
 		return nil, beginAgain("a key has come from another database")
-	case has && !gets && name == "move":
-		return []string{"del", from}, fromErr
+	case has && !gets && name == "move" && fromErr == nil:
+		return [][]string{{"del", from}}, nil
 	case !gets:
 		return nil, nil
+	case fromErr != nil || toErr != nil:
+		return nil, f.omit(commandOmission(words[1], cmp.Or(fromErr, toErr).Error()))
 	case name == "move":
-		return f.adapt(target, []string{"rename", from, to}), errors.Join(fromErr, toErr)
+		return f.adapt(target, []string{"rename", from, to}), nil
 	}
-	return f.adapt(target, []string{"copy", from, to, "replace"}), errors.Join(fromErr, toErr)
+	return f.adapt(target, []string{"copy", from, to, "replace"}), nil
 }
 
 // indexOfOption finds the first of some options that has an argument, from a place on, or returns -1.
@@ -130,31 +220,28 @@ func indexOfOption(words []string, from int, options ...string) int {
 }
 
 // adapt changes a command with stored keys where a replica would treat it differently from a client's.
-func (f *follower) adapt(number int, words []string) []string {
+func (f *follower) adapt(number int, words []string) [][]string {
 	key := words[1]
 	switch name := words[0]; name {
 	case "setex", "psetex":
-		return []string{"set", key, words[3], "pxat", f.expiry(key, words[2], name[0] == 's', true)}
+		words = []string{"set", key, words[3], "pxat", f.expiry(key, words[2], name[0] == 's', true)}
 	case "set":
-		if i := indexOfOption(words, 3, "ex", "px", "exat", "pxat"); i >= 0 {
-			option := strings.ToLower(words[i])
-			return []string{"set", key, words[2], "pxat", f.expiry(key, words[i+1], option[0] == 'e', len(option) == 2)}
-		} else if slices.ContainsFunc(words[3:], func(word string) bool { return strings.EqualFold(word, "keepttl") }) {
-			return []string{"set", key, words[2], "keepttl"}
-		}
-		return words[:3] // its conditions have held
+		words = f.adaptSet(words)
 	case "expire", "pexpire", "expireat", "pexpireat":
-		return []string{"pexpireat", key, f.expiry(key, words[2], name[0] == 'e', !strings.HasSuffix(name, "at"))}
+		words = []string{"pexpireat", key, f.expiry(key, words[2], name[0] == 'e', !strings.HasSuffix(name, "at"))}
 	case "restore":
 		if absolute := slices.ContainsFunc(words[4:], func(word string) bool { return strings.EqualFold(word, "absttl") }); words[2] != "0" {
-			return []string{name, key, f.expiry(key, words[2], false, !absolute), words[3], "absttl", "replace"}
+			words = []string{name, key, f.expiry(key, words[2], false, !absolute), words[3], "absttl", "replace"}
 		}
-	case "del", "unlink":
+	case "bitop":
+		if commands := composeBitop(words); commands != nil {
+			f.warnOfUnsupported("BITOP " + strings.ToUpper(words[1]))
+			return commands
+		}
+	case "del":
 		f.expiries.forget(words[1:])
 	case "rename", "renamenx", "copy":
 		f.expiries.moved = append(f.expiries.moved, words[2])
-	case "xadd", "xtrim":
-		return withoutLimit(words)
 	case "sort":
 		for i := 2; i+1 < len(words) && f.from.Database == AllDatabases; i++ {
 			if option := strings.ToLower(words[i]); option == "by" || option == "get" || option == "store" {
@@ -164,7 +251,28 @@ func (f *follower) adapt(number int, words []string) []string {
 			}
 		}
 	}
-	return words
+	return [][]string{words}
+}
+
+// adaptSet drops the conditions of a SET, which have held. An unknown option stays, so that Kvasir refuses the command.
+func (f *follower) adaptSet(words []string) []string {
+	set := slices.Clone(words[:3])
+	for rest := words[3:]; len(rest) > 0; rest = rest[1:] {
+		switch option := strings.ToLower(rest[0]); {
+		case option == "nx", option == "xx", option == "get":
+		case len(rest) > 1 && slices.Contains([]string{"ifeq", "ifne", "ifdeq", "ifdne"}, option):
+			if option != "ifeq" {
+				f.warnOfUnsupported("SET with " + strings.ToUpper(option))
+			}
+			rest = rest[1:]
+		case len(rest) > 1 && slices.Contains([]string{"ex", "px", "exat", "pxat"}, option):
+			set = append(set, "pxat", f.expiry(words[1], rest[1], option[0] == 'e', len(option) == 2))
+			rest = rest[1:]
+		default:
+			set = append(set, option)
+		}
+	}
+	return set
 }
 
 // expiry returns the time that is stored for the argument of a command. Redis 6 passes relative ones on.
@@ -174,27 +282,17 @@ func (f *follower) expiry(key, word string, seconds, relative bool) string {
 		at *= 1000
 	}
 	if relative {
-		at += time.Now().UnixMilli()
+		at += f.arrived.UnixMilli()
 	}
-	return strconv.FormatInt(f.expiries.stored(key, at), 10)
+	return f.storedExpiry(key, at)
 }
 
-// withoutLimit removes the option LIMIT. The primary has made the trimming exact, and left that in.
-func withoutLimit(words []string) []string {
-	for i := 2; i+1 < len(words); i++ {
-		switch strings.ToLower(words[i]) {
-		case "nomkstream":
-		case "maxlen", "minid":
-			if i++; words[i] == "=" || words[i] == "~" {
-				i++
-			}
-		case "limit":
-			return slices.Delete(words, i, i+2)
-		default:
-			return words
-		}
+// storedExpiry returns the word for an expiry of Redis. One that could be mistaken for a deferred one, in the 65th century, is postponed.
+func (f *follower) storedExpiry(key string, at int64) string {
+	if isDeferred(at) {
+		at = lastExpiry
 	}
-	return words
+	return strconv.FormatInt(f.expiries.stored(key, at), 10)
 }
 
 // load returns the commands for a piece of a snapshot.
@@ -203,8 +301,13 @@ func (f *follower) load(p rdb.Piece) (commands [][]string, _ error) {
 		return nil, nil
 	}
 	key, err := f.keyOf(p.Database, p.Key)
-	if err == nil && p.Lacks != "" {
-		err = f.leaveOut(fmt.Sprintf("key %.100q", p.Key), p.Lacks)
+	switch {
+	case err != nil && p.More: // the last piece counts the key
+		return nil, nil
+	case err != nil:
+		return nil, f.omit(keyOmission(p.Key, err.Error()))
+	case p.Lacks != "":
+		err = f.omit(keyOmission(p.Key, p.Lacks))
 	}
 	switch {
 	case err != nil || p.Type == "":
@@ -223,7 +326,7 @@ func (f *follower) load(p rdb.Piece) (commands [][]string, _ error) {
 	if f.status.Keys++; p.ExpiresAt == 0 {
 		return commands, nil
 	}
-	at := strconv.FormatInt(f.expiries.stored(key, p.ExpiresAt), 10)
+	at := f.storedExpiry(key, p.ExpiresAt)
 	if p.Type == "string" {
 		return [][]string{append(commands[0], "pxat", at)}, nil
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
@@ -18,7 +19,7 @@ import (
 func translator(wanted, selected int) *follower {
 	return &follower{
 		Options: &Options{Warn: func(string) {}}, from: &Redis{Database: wanted}, expiries: newExpiries(math.MaxInt64, 0),
-		at: checkpoint{Shards: []position{{Database: selected}}},
+		at: checkpoint{Shards: []position{{Database: selected}}}, arrived: time.Now(),
 	}
 }
 
@@ -34,12 +35,26 @@ func TestTranslate(t *testing.T) {
 			{AllDatabases, 0, "SET k ex NX px 1000 GET", fmt.Sprint("[set k ex pxat ", 946684801000+deferral, "]")},
 			{AllDatabases, 0, "EXPIRE k 3600 GT", "[pexpireat k 946688400000]"},
 			{AllDatabases, 0, "RESTORE k 3600000 payload", "[restore k 946688400000 payload absttl replace]"},
-			{AllDatabases, 0, "XADD s NOMKSTREAM MAXLEN = 5 LIMIT 9 1-1 limit 2", "[xadd s NOMKSTREAM MAXLEN = 5 1-1 limit 2]"},
+			{AllDatabases, 0, "XADD s NOMKSTREAM MAXLEN = 5 LIMIT 9 1-1 limit 2", "[xadd s MAXLEN = 5 NOMKSTREAM 1-1 limit 2]"},
 			{AllDatabases, 2, "SORT l BY w* GET # STORE d*", "[sort __db@2__:l BY __db@2__:w* GET # STORE __db@2__:d*]"},
 			{AllDatabases, 2, "MOVE k 0", "[rename __db@2__:k k]"},
 			{AllDatabases, 16, "SET k v", "it is in database 16"},
 			{AllDatabases, 0, "SET __db@1__:k v", "rename it"},
-			{AllDatabases, 0, "HPEXPIREAT h 1 FIELDS 1 f", "lacks the command HPEXPIREAT"},
+			{AllDatabases, 0, "HPEXPIREAT h 1 FIELDS 1 f", "fields of the hash expire"},
+			{AllDatabases, 0, "HSETEX h FIELDS 1 px v PXAT 1", "fields of the hash expire"},
+			{AllDatabases, 1, "HSETEX h FNX KEEPTTL FIELDS 2 px 1 fields 2", "[[hset __db@1__:h px 1 fields 2]] <nil>"},
+			{AllDatabases, 0, "HSETEX h FIELDS 2 f v", "lacks the command HSETEX"},
+			{AllDatabases, 0, "HGETDEL h FIELDS 2 a b", "[[hdel h a b]] <nil>"},
+			{AllDatabases, 0, "HPERSIST h FIELDS 1 a", "[] <nil>"},
+			{AllDatabases, 1, "MSETEX 2 a 1 b 2 NX PXAT 946688400000", "[[set __db@1__:a 1 pxat 946688400000] [set __db@1__:b 2 pxat 946688400000]] <nil>"},
+			{AllDatabases, 0, "SET k v IFEQ px KEEPTTL", "[[set k v keepttl]] <nil>"},
+			{AllDatabases, 0, "SET k v IFNE keepttl", "[[set k v]] <nil>"},
+			{AllDatabases, 0, "SET k v FUTURE", "[[set k v future]] <nil>"},
+			{AllDatabases, 0, "XADD s KEEPREF MAXLEN 10 1-1 acked 1", "[[xadd s MAXLEN 10 1-1 acked 1]] <nil>"},
+			{AllDatabases, 0, "XADD s IDMPAUTO p 1-1 a 1", "(IDMP)"},
+			{AllDatabases, 0, "DEL __db@1__:k a", "[[del a]] <nil>"},
+			{AllDatabases, 0, fmt.Sprint("PEXPIREAT k ", deferral+1), fmt.Sprint("[[pexpireat k ", lastExpiry, "]]")},
+			{AllDatabases, 0, "FUNCTION LOAD code", "Redis has functions"},
 			{AllDatabases, 0, "EVAL script 0", "lua-replicate-commands"},
 			{20, 20, "COPY a b DB 20", "[copy a b replace]"},
 			{20, 20, "MOVE a 1", "[del a]"},
@@ -50,7 +65,7 @@ func TestTranslate(t *testing.T) {
 		} {
 			f := translator(c.wanted, c.selected)
 			args, _, _ := readCommand(bufio.NewReader(bytes.NewReader(resp.Encode(strings.Fields(c.command)...))))
-			if got := fmt.Sprintln(f.translate(0, args)); !strings.Contains(got, c.want) {
+			if got := fmt.Sprintln(f.translate(t.Context(), 0, args)); !strings.Contains(got, c.want) {
 				t.Errorf("%s: got %s, want %s", c.command, got, c.want)
 			}
 		}
@@ -58,13 +73,17 @@ func TestTranslate(t *testing.T) {
 }
 
 func FuzzCommands(f *testing.F) {
-	for _, line := range []string{"SET k v EX 1", "COPY a b DB 1", "XADD s MAXLEN ~ 1 LIMIT 2 * a b", "SORT l GET x* STORE y", "ZUNIONSTORE d 2 a b"} {
+	for _, line := range []string{"SET k v EX 1", "COPY a b DB 1", "XADD s MAXLEN ~ 1 LIMIT 2 * a b", "SORT l GET x* STORE y", "ZUNIONSTORE d 2 a b",
+		"HSETEX h PXAT 1 FIELDS 1 f v", "MSETEX 1 a b EX 1", "XTRIM s MAXLEN 1 ACKED", "BITOP ONE d a b", "HGETDEL h FIELDS 1 f"} {
 		f.Add(resp.Encode(strings.Fields(line)...))
 	}
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		follower := translator(AllDatabases, 1)
 		if args, size, err := readCommand(bufio.NewReader(bytes.NewReader(stream))); err == nil {
-			if _, _ = follower.translate(0, args); size > len(stream) {
+			if rewrite(strings.ToLower(string(args[0])), args).withGroups != nil { // that needs a cluster
+				return
+			}
+			if _, _ = follower.translate(t.Context(), 0, args); size > len(stream) {
 				t.Errorf("%d bytes of %d", size, len(stream))
 			}
 		}
@@ -79,4 +98,29 @@ func TestSpoolKeepsMoreThanASegment(t *testing.T) {
 	if got, err := io.ReadAll(s); err != io.ErrClosedPipe || !bytes.Equal(got, want) {
 		t.Errorf("%d bytes of %d: %v", len(got), len(want), err)
 	}
+}
+
+// Redis 6 sends times to live. They count from when the command has arrived, however long it has waited in the spool.
+func TestRelativeExpiriesCountFromTheirArrival(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	synctest.Test(t, func(t *testing.T) {
+		p := &replica{spool: newSpool()}
+		defer p.spool.close()
+		p.in = bufio.NewReader(p.spool)
+		connection, primary := io.Pipe()
+		go func() {
+			for range 2 {
+				primary.Write(resp.Encode("expire", "k", "3600"))
+				time.Sleep(time.Minute)
+			}
+			primary.Close()
+		}()
+		p.spool.fill(connection)
+		f, chunks := translator(AllDatabases, 0), make(chan chunk, 2)
+		p.read(t.Context(), 0, chunks)
+		err := f.take(t.Context(), <-chunks, &progress{written: []int64{0}})
+		if got := fmt.Sprint(f.batch.commands); got != "[[pexpireat k 946688400000] [pexpireat k 946688460000]]" {
+			t.Errorf("got %s: %v", got, err)
+		}
+	})
 }

@@ -148,7 +148,28 @@ func (m *move) end(r migration.Result, err error) error {
 	if m.once {
 		return m.term.PrintLine(doc, "%s has the %s of %s", m.to, display.Plural(r.Keys, "key"), m.from)
 	}
+	if l := r.LeftOut; l.Any() {
+		doc = append(doc, "left_out", display.Object{"keys", l.Keys, "commands", l.Commands, "function_libraries", l.Libraries, "first", l.First})
+		return m.term.PrintLine(doc, "--partial has left out all or part of %s (the first: %s). Otherwise %s has all writes of %s. "+
+			"Switch only if your applications can do without what is missing: kvctl compare names the keys", leftOutText(l), l.First, m.to, m.from)
+	}
 	return m.term.PrintLine(doc, "safe to switch: %s has all writes of %s", m.to, m.from)
+}
+
+func leftOutText(l migration.LeftOut) string {
+	var counts []string
+	if l.Keys > 0 {
+		counts = append(counts, display.Plural(l.Keys, "key"))
+	}
+	if l.Commands > 0 {
+		counts = append(counts, display.Plural(l.Commands, "command"))
+	}
+	if l.Libraries == 1 {
+		counts = append(counts, "1 function library")
+	} else if l.Libraries > 1 {
+		counts = append(counts, display.CountText(l.Libraries)+" function libraries")
+	}
+	return display.Enumeration(counts, "and")
 }
 
 // exportToRedis is kvctl export with an address.

@@ -39,6 +39,9 @@ const (
 	maxPending = 1 << 21
 )
 
+// RemembersProducers is what a stream lacks that drops repeated entries.
+const RemembersProducers = "the stream remembers its producers (IDMP), which Kvasir does not support"
+
 func (r *reader) stream(kind byte) {
 	var last *id
 	r.each("stream", func() {
@@ -65,7 +68,7 @@ func (r *reader) stream(kind byte) {
 		r.each("stream", func() {
 			r.bytes()
 			r.id()
-			r.piece.Lacks = "the stream remembers its producers (IDMP), which Kvasir does not support"
+			r.piece.Lacks = RemembersProducers
 		})
 	})
 	r.skipLengths(2)
