@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
@@ -21,9 +23,10 @@ const expirySlack = 2 * time.Second
 // unequal is a key whose entries in two stores differ.
 type unequal struct {
 	a, b *entry
-	// contents is set if only these do. state is equal for equal states of a.
-	contents bool
-	state    string
+	// contents is set if only these do. lacking is set if they differ only in what no namespace can have.
+	contents, lacking bool
+	// state is equal for equal states of a.
+	state string
 }
 
 // differences yields those among some keys, a portion at a time. The entries are filled meanwhile.
@@ -57,6 +60,7 @@ func differences(ctx context.Context, a, b store, keys []string, yield func([]un
 
 func differ(ctx context.Context, a, b *entry) (u unequal, _ bool, _ error) {
 	u = unequal{a: a, b: b, state: fmt.Sprint(a.kind, a.length)}
+	u.lacking = a.lacks != "" && a.refused != ""
 	apart := time.Duration(min(max(a.expiresAt-b.expiresAt, b.expiresAt-a.expiresAt), 1<<40)) * time.Millisecond
 	if a.refused != "" || b.refused != "" || a.kind != b.kind || apart > expirySlack {
 		return u, true, nil
@@ -76,7 +80,8 @@ func differ(ctx context.Context, a, b *entry) (u unequal, _ bool, _ error) {
 		}
 	}
 	if digests[0] == digests[1] {
-		return u, false, nil
+		u.contents, u.lacking = false, a.lacks != b.lacks
+		return u, u.lacking, nil
 	}
 	u.state = fmt.Sprint(xxhash.Sum64String(digests[0]))
 	return u, true, nil
@@ -112,12 +117,18 @@ type Difference struct {
 	How      string
 	// Busy is set if Redis has changed the key between the attempts. A follower may just be behind then.
 	Busy bool
+	// Lacking is set if the key differs only in what no namespace can have.
+	Lacking bool
 }
 
 // Comparison is the result of Compare.
 type Comparison struct {
 	// Keys counts those of Redis. Outside counts those of the namespace that belong to databases which were not compared.
 	Keys, Different, Busy, Outside int
+	// Stale, unless it is nil, says why the keys of Redis may be old.
+	Stale error
+	// Unfinished is set if a follower runs, or has not reached its end. Near expiries are then compared as that end will set them.
+	Unfinished bool
 }
 
 // Keys that differ are compared again, so many times after such a pause, and up to so many together.
@@ -131,6 +142,12 @@ const (
 func Compare(ctx context.Context, r *Redis, n Namespace, progress func(Comparison), found func(Difference)) (c Comparison, err error) {
 	from := &redisStore{Redis: r}
 	defer from.close()
+	from.unfit = func(number int, key string, why error) error {
+		c.Keys++
+		c.Different++
+		found(Difference{Database: number, Key: key, How: "cannot be compared: " + why.Error(), Lacking: true})
+		return nil
+	}
 	// A suspect has the state in which it was first seen.
 	suspects, busy := map[string]string{}, map[string]bool{}
 	settle := func() error {
@@ -160,7 +177,13 @@ func Compare(ctx context.Context, r *Redis, n Namespace, progress func(Compariso
 	check := func(keys []string) error {
 		err := differences(ctx, from, n, keys, func(all []unequal) error {
 			for _, u := range all {
-				suspects[u.a.key] = u.state
+				alike, err := u.differsInLastDigits(ctx)
+				if err != nil {
+					return err
+				}
+				if !alike {
+					suspects[u.a.key] = u.state
+				}
 			}
 			return nil
 		})
@@ -176,13 +199,20 @@ func Compare(ctx context.Context, r *Redis, n Namespace, progress func(Compariso
 	if err == nil {
 		err = settle()
 	}
+	if err != nil {
+		return c, err
+	}
+	gaps, err := r.Gaps(ctx)
+	c.Stale = gaps.Stale
+	_, absence := n.Client.Get(ctx, []byte(checkpointKey), client.Namespace(n.Name))
+	c.Unfinished = absence == nil
 	return c, err
 }
 
 // count counts a key of a Redis and a namespace, and describes it.
 func (c *Comparison) count(r *Redis, u unequal, busy bool) Difference {
 	number, key, _ := database.Split([]byte(u.a.key))
-	d := Difference{Database: int(number) + max(r.Database, 0), Key: string(key), Busy: busy}
+	d := Difference{Database: int(number) + max(r.Database, 0), Key: string(key), Busy: busy, Lacking: u.lacking}
 	if busy {
 		c.Busy++
 	} else {
@@ -197,6 +227,8 @@ func (c *Comparison) count(r *Redis, u unequal, busy bool) Difference {
 		d.How = "only in Kvasir"
 	case a.kind != b.kind:
 		d.How = fmt.Sprintf("a %s in Redis, and a %s in Kvasir", a.kind, b.kind)
+	case u.lacking:
+		d.How = a.lacks
 	case !u.contents:
 		d.How = fmt.Sprintf("expires %s in Redis, and %s in Kvasir", expiryText(a), expiryText(b))
 	case a.kind == "string":

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/hyperloglog"
 )
@@ -28,7 +29,11 @@ type entry struct {
 	members []dump.Member
 	// refused is why the key cannot be read, unless it is "".
 	refused dump.Refusal
+	// lacks is what no namespace can have of the key, unless it is "". If that is all of it, refused says the same.
+	lacks string
 }
+
+func (e *entry) exclude(why string) { e.refused, e.lacks = dump.Refusal(why), why }
 
 const absent = "none"
 
@@ -74,7 +79,9 @@ func kinds(ctx context.Context, s store, keys []string) (entries []*entry, _ err
 	}
 	return entries, ask(ctx, entries, func(*entry) string { return "type" }, func(e *entry, reply any) {
 		if e.kind, _ = reply.(string); e.kind != absent && reads[e.kind][0] == "" {
-			e.refused = dump.Refusal("it has the type " + e.kind + ", which Kvasir lacks")
+			e.exclude("it has the type " + e.kind + ", which Kvasir lacks")
+		} else if e.kind != absent && len(e.key) > topology.MaxKeyBytes {
+			e.exclude(errLongKey.Error())
 		}
 	})
 }
@@ -91,7 +98,7 @@ func describe(ctx context.Context, s store, keys []string) ([]*entry, error) {
 		if left, has := reply.(int64); !has || left == -2 {
 			e.kind = absent
 		} else if left >= 0 {
-			e.expiresAt = now + left
+			e.expiresAt = now + min(left, lastExpiry-now)
 		}
 		if _, own := s.(Namespace); own && isDeferred(e.expiresAt) {
 			if e.expiresAt -= deferral; e.expiresAt <= now {
@@ -104,6 +111,9 @@ func describe(ctx context.Context, s store, keys []string) ([]*entry, error) {
 	return entries, ask(ctx, present, func(e *entry) string { return reads[e.kind][0] }, func(e *entry, reply any) {
 		n, _ := reply.(int64)
 		e.length = int(n)
+		if e.kind == "string" && e.length > maxValueBytes {
+			e.exclude(tooLarge)
+		}
 	})
 }
 
@@ -150,7 +160,7 @@ func portions(lists ...[]*entry) iter.Seq2[int, int] {
 
 // fill reads the strings and the small collections of a portion.
 func fill(ctx context.Context, entries []*entry) error {
-	return ask(ctx, entries, func(e *entry) string {
+	err := ask(ctx, entries, func(e *entry) string {
 		if !e.isSmall() {
 			return ""
 		}
@@ -164,6 +174,10 @@ func fill(ctx context.Context, entries []*entry) error {
 			e.kind, e.expiresAt = absent, 0
 		}
 	})
+	if err != nil {
+		return err
+	}
+	return noteFieldExpiries(ctx, entries)
 }
 
 // pieces yields the members of a collection. A dump.Refusal concerns only this key.

@@ -315,6 +315,19 @@ func Keyspaces(conn redis.Conn) (all []Keyspace, _ error) {
 	return all, err
 }
 
+// Databases is Keyspaces, and also works without the permission for INFO where there is only database 0. That is so in a Redis
+// Cluster, but a Valkey 9 Cluster can have several.
+func (r *Redis) Databases(conn redis.Conn) ([]Keyspace, error) {
+	spaces, err := Keyspaces(conn)
+	if r.Mode != "cluster" || !isRefusal(err) {
+		return spaces, err
+	}
+	if helloField(conn, "server") == "valkey" && versionOf(conn) >= version(9, 0) {
+		return nil, err
+	}
+	return []Keyspace{{Database: 0}}, nil
+}
+
 func numberOf(text string) int64 {
 	n, _ := strconv.ParseInt(text, 10, 64)
 	return n

@@ -65,6 +65,39 @@ func helloField(conn redis.Conn, name string) string {
 	return ""
 }
 
+// version returns a number by which versions can be compared.
+func version(major, minor int) int { return 1000*major + minor }
+
+// versionOf returns that of a server, or 0.
+func versionOf(conn redis.Conn) int {
+	var major, minor int
+	_, _ = fmt.Sscanf(helloField(conn, "version"), "%d.%d", &major, &minor) // a proxy may not say
+	return version(major, minor)
+}
+
+// Gaps are what a copy of the keys of a Redis lacks.
+type Gaps struct {
+	// Stale, unless it is nil, says that the server is a replica that has lost its primary.
+	Stale error
+	// Libraries counts the libraries of functions.
+	Libraries int64
+}
+
+// Gaps returns those that INFO shows. There are none for a user who lacks the permission for that.
+func (r *Redis) Gaps(ctx context.Context) (g Gaps, _ error) {
+	s := &redisStore{Redis: r}
+	defer s.close()
+	states, err := s.states(ctx)
+	if isRefusal(err) {
+		return g, nil
+	}
+	for i, state := range states {
+		g.Stale = cmp.Or(g.Stale, state.checkLink(s.layout.Primaries[i]))
+		g.Libraries = max(g.Libraries, state.libraries)
+	}
+	return g, err
+}
+
 // checkLink returns an error if a server is a replica whose keys may be old.
 func (s serverState) checkLink(host string) error {
 	if s.primary == "" || s.linked {

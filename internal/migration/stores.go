@@ -47,6 +47,8 @@ type redisStore struct {
 	// conns has an open connection to each primary, or none. selected has their databases.
 	conns    []Conn
 	selected []int
+	// unfit, unless it is nil, gets the keys that a scan finds and that have no place in a namespace. Otherwise they end the scan.
+	unfit func(number int, key string, why error) error
 }
 
 func (s *redisStore) open(ctx context.Context) (err error) {
@@ -94,10 +96,16 @@ func (r *Redis) stored(number int, key string) (string, error) {
 	}
 	if number >= database.Count {
 		return "", dump.Refusal(fmt.Sprintf("it is in database %d, and a namespace has 16: move that into a namespace of its own, with /%[1]d at the end of the address", number))
-	} else if number == 0 && key >= database.Begin && key < database.End {
+	}
+	return StoredKey(database.Number(number), key)
+}
+
+// StoredKey returns the key of a namespace with databases for a key of one of them. The error is a dump.Refusal.
+func StoredKey(number database.Number, key string) (string, error) {
+	if number == 0 && key >= database.Begin && key < database.End {
 		return "", dump.Refusal("keys that begin with __db@ and a digit stand for those of other databases: rename it")
 	}
-	return string(database.Number(number).Stored([]byte(key))), nil
+	return string(number.Stored([]byte(key))), nil
 }
 
 // has reports whether a key of a namespace belongs into the databases that are wanted.
@@ -112,23 +120,18 @@ func (s *redisStore) spell(key string) string {
 }
 
 func (s *redisStore) scan(ctx context.Context, yield func([]string) error) error {
-	return s.scanAll(ctx, yield, func(key string, why error) error { return fmt.Errorf("key %.100q: %w", key, why) })
-}
-
-// scanAll is scan with a function for the keys that have no place in a namespace.
-func (s *redisStore) scanAll(ctx context.Context, yield func([]string) error, unfit func(key string, why error) error) error {
 	if err := s.open(ctx); err != nil {
 		return err
 	}
 	for shard := range s.conns {
 		spaces, err := []Keyspace{{Database: max(s.Database, 0)}}, error(nil)
-		if s.Database == AllDatabases && s.Mode != "cluster" {
-			if spaces, err = Keyspaces(s.conns[shard]); err != nil {
+		if s.Database == AllDatabases {
+			if spaces, err = s.Databases(s.conns[shard]); err != nil {
 				err = fmt.Errorf("%s does not say which databases have keys: %w; name one, with /0 at the end of the address", s, err)
 			}
 		}
 		for i := 0; i < len(spaces) && err == nil; i++ {
-			err = s.scanDatabase(ctx, shard, spaces[i].Database, yield, unfit)
+			err = s.scanDatabase(ctx, shard, spaces[i].Database, yield)
 		}
 		if err == nil {
 			err = s.CheckSettled(s.conns[shard], s.layout)
@@ -140,7 +143,7 @@ func (s *redisStore) scanAll(ctx context.Context, yield func([]string) error, un
 	return nil
 }
 
-func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield func([]string) error, unfit func(string, error) error) error {
+func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield func([]string) error) error {
 	for cursor := ""; cursor != "0"; {
 		if err := cmp.Or(ctx.Err(), s.use(shard, number)); err != nil {
 			return err
@@ -152,7 +155,7 @@ func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield 
 		}
 		for _, name := range names {
 			if key, why := s.stored(number, name); why != nil {
-				err = cmp.Or(err, unfit(name, why))
+				err = cmp.Or(err, s.reportUnfit(number, name, why))
 			} else {
 				keys = append(keys, key)
 			}
@@ -165,6 +168,13 @@ func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield 
 		}
 	}
 	return nil
+}
+
+func (s *redisStore) reportUnfit(number int, key string, why error) error {
+	if s.unfit == nil {
+		return permanent{fmt.Errorf("key %.100q: %w", key, why)}
+	}
+	return s.unfit(number, key, why)
 }
 
 // groups returns the indexes of commands by some property of their keys, each group in their order.
@@ -325,7 +335,7 @@ func (n Namespace) get(ctx context.Context, commands []command, indexes []int, r
 	if errors.Is(err, client.ErrNotFound) {
 		answers, err = map[string]any{"type": "none"}, nil
 	} else if !v.ExpiresAt.IsZero() {
-		answers["pttl"] = max(time.Until(v.ExpiresAt).Milliseconds(), 0)
+		answers["pttl"] = max(v.ExpiresAt.UnixMilli()-time.Now().UnixMilli(), 0)
 	}
 	for _, i := range indexes {
 		replies[i] = answers[commands[i].words[0]]

@@ -16,7 +16,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
-	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 )
 
 // Survey is what a Redis has and does, as far as that matters to a move.
@@ -36,6 +35,7 @@ type Survey struct {
 	BacklogBytes int64
 	// EvictsAtBytes is maxmemory if any key may be evicted there, and else 0.
 	EvictsAtBytes int64
+	Gaps          Gaps
 	// Notes are sentences about what else there is, or what could not be found out.
 	Notes []string
 }
@@ -69,7 +69,16 @@ func Inspect(ctx context.Context, r *Redis, progress func(keys int64)) (*Survey,
 	for _, conn := range from.conns { // before the commands of the survey count
 		s.ask(conn, r)
 	}
-	err := from.scanAll(ctx, func(keys []string) error {
+	gaps, err := r.Gaps(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.Gaps = gaps
+	from.unfit = func(_ int, key string, why error) error {
+		s.refuse(key, why.Error())
+		return nil
+	}
+	err = from.scan(ctx, func(keys []string) error {
 		entries, err := describe(ctx, from, keys)
 		if err != nil {
 			return err
@@ -87,9 +96,6 @@ func Inspect(ctx context.Context, r *Redis, progress func(keys int64)) (*Survey,
 		}
 		count += int64(len(keys))
 		progress(count)
-		return nil
-	}, func(key string, why error) error {
-		s.refuse(key, why.Error())
 		return nil
 	})
 	for one := range maps.Values(stock) {
@@ -129,8 +135,8 @@ func (s *Survey) add(ctx context.Context, r *Redis, e *entry, stock map[[2]strin
 	switch {
 	case e.refused != "":
 		s.refuse(key, string(e.refused))
-	case len(e.key) > topology.MaxKeyBytes:
-		s.refuse(key, errLongKey.Error())
+	case e.lacks != "":
+		s.refuse(key, e.lacks)
 	case partition.None.Reserves([]byte(e.key)):
 		s.refuse(key, "it begins with eight bytes 0xFF, which are reserved: rename it")
 	case longest > maxValueBytes:
@@ -164,6 +170,8 @@ func lacks(name string) bool {
 	switch cmd := engine.Find(words); {
 	case slices.Contains(operating, string(words[0])), slices.Contains([]string{"function|list", "function|stats"}, name):
 		return false
+	case name == "hpexpiretime": // kvctl itself sends it
+		return false
 	case cmd == nil:
 		return true
 	default:
@@ -189,12 +197,8 @@ func (s *Survey) ask(conn redis.Conn, r *Redis) {
 			s.Lacking[strings.ToUpper(strings.ReplaceAll(m[1], "|", " "))] += numberOf(m[2])
 		}
 	}
-	spaces, _ := Keyspaces(conn)
-	for _, space := range spaces {
-		if space.ExpiringHashes > 0 && r.wants(space.Database) {
-			s.refuse(fmt.Sprintf("(%d hashes of database %d)", space.ExpiringHashes, space.Database), rdb.FieldsExpire)
-			s.RefusedKeys += space.ExpiringHashes - 1
-		}
+	if primary := infoField(info, "master_host"); primary != "" {
+		s.Notes = append(s.Notes, "the server is a replica of "+primary+": to confirm a switch, --follow has to reach that primary, too, with the same login")
 	}
 	if r.Mode == "cluster" {
 		s.Notes = append(s.Notes, "Kvasir has no Cluster mode: programs connect to it as to a single Redis")

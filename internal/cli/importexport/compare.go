@@ -20,7 +20,8 @@ func Compare(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 		Use: "compare REDIS", Short: "Compare a namespace with a Redis, and name the keys that differ",
 		Long: `Compares all keys of a namespace and of a Redis, with their values, members and expiries. The
 address is as in kvctl import; without a number, it stands for all databases. The exit code is 0
-only if they are equal. Expiries may differ by 2 s.
+only if they are equal. Expiries may differ by 2 s, and distances that STOREDIST has computed in
+their last digits.
 
 It can run while kvctl import --follow does. A key that differs is compared three more times. If
 Redis has changed it meanwhile, it is named as busy: the follower may just be behind.`,
@@ -66,6 +67,17 @@ func keep(found []migration.Difference, d migration.Difference, limit int) []mig
 	return found
 }
 
+// shownKeyBytes bounds a key in a table, whose rows are all as wide as the widest one.
+const shownKeyBytes = 60
+
+// shownKey returns a key in quotes, with escapes. A long one is cut, and -o json has all of it.
+func shownKey(key string) string {
+	if len(key) <= shownKeyBytes {
+		return parse.Quote(key)
+	}
+	return fmt.Sprintf("%s… (%s)", parse.Quote(key[:display.WholeCharacters([]byte(key), shownKeyBytes)]), display.SizeText(len(key)))
+}
+
 func printComparison(term *terminal.Terminal, c migration.Comparison, found []migration.Difference, partial bool) error {
 	table := display.NewTable(">DATABASE", "KEY", "DIFFERENCE")
 	doc := display.Object{"keys", c.Keys, "different", c.Different, "busy", c.Busy, "differences", display.Convert(found, func(d migration.Difference) display.Object {
@@ -73,10 +85,13 @@ func printComparison(term *terminal.Terminal, c migration.Comparison, found []mi
 		if d.Busy {
 			how = "busy: " + how
 		}
-		table.Add(d.Database, parse.Quote(d.Key), how)
+		table.Add(d.Database, shownKey(d.Key), how)
 		return display.Object{"database", d.Database, "key", d.Key, "difference", d.How, "busy", d.Busy}
 	})}
 	if err := term.Print(doc, func(w io.Writer) {
+		if len(found) == 0 && c.Stale != nil {
+			return
+		}
 		if len(found) == 0 {
 			fmt.Fprintf(w, "equal: %s\n", display.Plural(c.Keys, "key"))
 			return
@@ -89,7 +104,12 @@ func printComparison(term *terminal.Terminal, c migration.Comparison, found []mi
 	if c.Outside > 0 {
 		term.Warn("the namespace has %s in other databases than 0, which were not compared", display.Plural(c.Outside, "key"))
 	}
+	if c.Unfinished {
+		term.Warn("a follower is running or was interrupted, so keys that are about to expire still have distant expiries: switch only once a follower says that it is safe")
+	}
 	switch {
+	case c.Stale != nil:
+		return c.Stale
 	case c.Different > 0:
 		return terminal.ExitCodeError(terminal.ExitError)
 	case c.Busy > 0 && !partial:

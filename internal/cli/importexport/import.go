@@ -135,14 +135,14 @@ func importFile(
 	}
 	defer c.Close()
 	im := &importer{
-		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags, fromRedis: fromRedis, namesKeys: fromRedis || in.snapshot != nil,
+		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags, fromRedis: fromRedis, namesKeys: in.keys != nil,
 		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
 		progress: terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
 		refusals: refusals{forPrograms: term.Format != terminal.OutputTable},
 	}
 	ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace))
-	if in.snapshot != nil {
-		in.snapshot.namespace, in.snapshot.databases = cmp.Or(f.Namespace, topology.DefaultNamespace), database.In(ns)
+	if in.keys != nil {
+		in.keys.namespace, in.keys.databases = cmp.Or(f.Namespace, topology.DefaultNamespace), database.In(ns)
 	}
 	im.usuallyExpire = ns == nil || ns.TTL > 0
 	if ns != nil && t.Formed() {

@@ -62,8 +62,8 @@ type rowsInput struct {
 	size      int64        // 0 if it is not known
 	read      atomic.Int64 // bytes
 	closers   []io.Closer
-	// snapshot is the source if that is an RDB file.
-	snapshot *snapshotSource
+	// keys is set if the source is a Redis or an RDB file. It is filled in before the first row is read.
+	keys *redisKeyspace
 }
 
 func (in *rowsInput) close() {

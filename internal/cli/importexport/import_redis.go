@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -30,6 +32,7 @@ type redisSource struct {
 	conn   redis.Conn
 	next   func() (rows.Row, error, bool)
 	line   int
+	keys   redisKeyspace
 	// lacksFieldExpiry is set once the present server has refused HPEXPIRETIME. expiring is set if the present key has fields that expire.
 	lacksFieldExpiry, expiring bool
 	// expiryDenied is set once a server has not permitted HPEXPIRETIME.
@@ -42,10 +45,13 @@ func openRedis(ctx context.Context, r *migration.Redis) (*rowsInput, error) {
 		return nil, err
 	}
 	s := &redisSource{server: r, layout: layout}
-	in := &rowsInput{Source: s, style: r.String()}
+	in := &rowsInput{Source: s, keys: &s.keys, style: r.String()}
 	if r.Mode == "cluster" {
 		in.style += ", a Redis Cluster of " + display.Plural(len(layout.Primaries), "shard")
-	} else if err := s.noteOtherDatabases(ctx, in); err != nil {
+	}
+	if err := s.noteOmissions(ctx, in); err != nil && r.Mode == "cluster" {
+		return nil, migration.ErrPrimaries(err)
+	} else if err != nil {
 		return nil, err
 	}
 	s.next, _ = iter.Pull2(func(yield func(rows.Row, error) bool) { // like the reader of a pipe, it may be left behind
@@ -63,27 +69,52 @@ func openRedis(ctx context.Context, r *migration.Redis) (*rowsInput, error) {
 	return in, nil
 }
 
-// noteOtherDatabases says which databases have keys that are not imported.
-func (s *redisSource) noteOtherDatabases(ctx context.Context, in *rowsInput) error {
-	conn, err := s.server.Dial(ctx, s.layout.Primaries[0])
+const hasFunctions = "Redis has functions (FUNCTION LOAD), which Kvasir lacks: use scripts instead"
+
+// noteOmissions says what the import will lack.
+func (s *redisSource) noteOmissions(ctx context.Context, in *rowsInput) error {
+	gaps, err := s.server.Gaps(ctx)
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
+	if gaps.Stale != nil {
+		in.omissions = append(in.omissions, gaps.Stale.Error())
+	}
+	if gaps.Libraries > 0 {
+		in.omissions = append(in.omissions, hasFunctions)
+	}
+	return s.noteOtherDatabases(ctx, in)
+}
+
+// noteOtherDatabases says which databases have keys that are not imported.
+func (s *redisSource) noteOtherDatabases(ctx context.Context, in *rowsInput) error {
 	own, named := max(s.server.Database, 0), s.server.Database != migration.AllDatabases
-	spaces, err := migration.Keyspaces(conn)
-	others := display.Convert(slices.DeleteFunc(spaces, func(k migration.Keyspace) bool { return k.Database == own }), func(k migration.Keyspace) string {
-		return fmt.Sprintf("%d in database %d", k.Keys, k.Database)
-	})
+	counts := map[int]int{}
+	var unknown error
+	for _, host := range s.layout.Primaries {
+		conn, err := s.server.Dial(ctx, host)
+		if err != nil {
+			return err
+		}
+		spaces, err := s.server.Databases(conn)
+		conn.Close()
+		unknown = cmp.Or(unknown, err)
+		for _, space := range spaces {
+			counts[space.Database] += space.Keys
+		}
+	}
+	delete(counts, own)
+	others := display.Convert(slices.Sorted(maps.Keys(counts)), func(number int) string { return fmt.Sprintf("%d in database %d", counts[number], number) })
 	text := fmt.Sprintf("only database %d is imported, and Redis has further keys (%s): copy all with --follow, or each by itself, with /NUMBER at the end of the address",
 		own, strings.Join(others, ", "))
 	switch {
 	case len(others) > 0 && named:
 		in.notes = []string{text}
 	case len(others) > 0:
-		in.omissions = []string{text}
-	case err != nil && !named:
-		in.notes = []string{"only database 0 is imported, and Redis does not say whether others have keys: " + err.Error()}
+		in.omissions = append(in.omissions, text)
+	case unknown != nil && !named:
+		in.omissions = append(in.omissions, fmt.Sprintf("only database 0 is imported, and Redis does not say whether others have keys (%s): "+
+			"give the user +info, or name the database with /0 at the end of the address", unknown))
 	}
 	return nil
 }
@@ -155,9 +186,13 @@ func (s *redisSource) readKey(name string, replies []any, at time.Time, emit fun
 	if _, err := redis.Scan(replies, &key.Type, &left, &values); err != nil {
 		return err
 	}
-	rec := rows.Record{Key: []byte(name), Value: values[0], Never: left == -1, Plain: true}
+	stored, err := s.keys.stored(0, name)
+	if err != nil {
+		return err
+	}
+	rec := rows.Record{Key: stored, Value: values[0], Never: left == -1, Plain: true}
 	if !rec.Never {
-		rec.ExpiresAt = time.UnixMilli(at.UnixMilli() + left)
+		rec.ExpiresAt = time.UnixMilli(at.UnixMilli() + min(left, math.MaxInt64/2))
 	}
 	if key.Type == "string" {
 		if rec.Value != nil { // it may just have been deleted

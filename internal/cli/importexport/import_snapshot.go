@@ -14,19 +14,15 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
-	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 )
 
 // snapshotSource is an RDB file. Its lines are its rows, as an export would have them.
 type snapshotSource struct {
-	namespace string
-	// databases is set if it has others than 0.
-	databases bool
-	next      func() (rows.Row, error, bool)
-	line      int
+	keys redisKeyspace
+	next func() (rows.Row, error, bool)
+	line int
 }
 
 // openSnapshot opens an RDB file. If that can be read twice, damage is found before anything is stored: only its end has a checksum.
@@ -44,7 +40,7 @@ func (in *rowsInput) openSnapshot(body *bufio.Reader, regular *os.File, f *impor
 		}
 	}
 	s := &snapshotSource{}
-	in.Source, in.snapshot = s, s
+	in.Source, in.keys = s, &s.keys
 	s.next, _ = iter.Pull2(func(yield func(rows.Row, error) bool) { // nobody stops the iterator
 		notes, err := readSnapshot(body, func(p rdb.Piece) error {
 			s.emit(p, func(row rows.Row) { yield(row, nil) })
@@ -84,15 +80,12 @@ func (s *snapshotSource) emit(p rdb.Piece, emit func(rows.Row)) {
 			emit(rows.Row{Err: fmt.Errorf("key %.100q: %s", p.Key, fmt.Sprintf(format, args...))})
 		}
 	}
-	switch {
-	case p.Database >= database.Count:
-		refuse("it is in database %d, and a namespace has 16", p.Database)
-		return
-	case p.Database > 0 && !s.databases:
-		refuse("it is in database %d, which only a namespace with --redis has: convert it with %s", p.Database, topology.ConvertCommand(s.namespace))
+	stored, err := s.keys.stored(p.Database, p.Key)
+	if err != nil {
+		refuse("%s", err)
 		return
 	}
-	rec := rows.Record{Key: database.Number(p.Database).Stored([]byte(p.Key)), Value: p.Value, Never: p.ExpiresAt == 0, Plain: true}
+	rec := rows.Record{Key: stored, Value: p.Value, Never: p.ExpiresAt == 0, Plain: true}
 	if !rec.Never {
 		rec.ExpiresAt = time.UnixMilli(p.ExpiresAt)
 	}

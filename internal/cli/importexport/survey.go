@@ -33,6 +33,12 @@ func survey(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	} else if s.BacklogBytes < 64<<20 {
 		s.Notes = append(s.Notes, "after an interruption, --follow copies all keys again unless Redis still has its commands: run CONFIG SET repl-backlog-size 256mb there")
 	}
+	if s.Gaps.Stale != nil {
+		s.Notes = append(s.Notes, s.Gaps.Stale.Error())
+	}
+	if s.Gaps.Libraries > 0 {
+		s.Notes = append(s.Notes, hasFunctions)
+	}
 	commands := commandsFor(s, t, r, cmp.Or(name, topology.DefaultNamespace), f)
 	stock := display.NewTable(">DATABASE", "TYPE", ">KEYS", ">EXPIRING", ">SIZE", "LARGEST")
 	refused, lacking := display.NewTable("WOULD BE REFUSED", "WHY"), display.NewTable("KVASIR LACKS", ">CALLS")
@@ -40,11 +46,11 @@ func survey(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 		"version", s.Version, "mode", r.Mode, "replicates", s.Replicates,
 		"keys", display.Convert(s.Stock, func(k migration.Stock) display.Object {
 			stock.Add(k.Database, k.Type, display.CountText(k.Keys), display.CountText(k.Expiring), display.SizeText(uint64(k.Bytes)),
-				parse.Quote(k.Largest)+", "+display.SizeText(uint64(k.LargestBytes)))
+				shownKey(k.Largest)+", "+display.SizeText(uint64(k.LargestBytes)))
 			return display.Object{"database", k.Database, "type", k.Type, "keys", k.Keys, "expiring", k.Expiring, "bytes", k.Bytes, "largest", k.Largest, "largest_bytes", k.LargestBytes}
 		}),
 		"refused_keys", s.RefusedKeys, "refused", display.Convert(s.Refused, func(u migration.Unfit) display.Object {
-			refused.Add(parse.Quote(u.Key), u.Why)
+			refused.Add(shownKey(u.Key), u.Why)
 			return display.Object{"key", u.Key, "why", u.Why}
 		}),
 		"lacking_commands", display.Convert(slices.Sorted(maps.Keys(s.Lacking)), func(command string) display.Object {
@@ -53,6 +59,7 @@ func survey(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 		}),
 		"notes", append([]string{}, s.Notes...), "commands", commands,
 	}
+	complete := s.RefusedKeys+len(s.Lacking) == 0 && s.Gaps == migration.Gaps{}
 	if err := term.Print(doc, func(w io.Writer) {
 		fmt.Fprintf(w, "%s: version %s, %s\n", r, cmp.Or(s.Version, "unknown"), r.Mode)
 		stock.WriteBelow(w)
@@ -63,7 +70,7 @@ func survey(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 			fmt.Fprintln(w, note)
 		}
 		fmt.Fprintf(w, "\nTo move:\n  %s\n", strings.Join(commands, "\n  "))
-	}); err != nil || s.RefusedKeys+len(s.Lacking) == 0 {
+	}); err != nil || complete {
 		return err
 	}
 	return errors.New("not everything can be moved: see above")
