@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -11,7 +12,6 @@ import (
 	"github.com/gomodule/redigo/redis"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
@@ -20,7 +20,8 @@ func followEvents(ctx context.Context, r *Redis, n Namespace, o *Options) (Resul
 	from := &redisStore{Redis: r}
 	defer from.close()
 	m := newMirror(o, r, from, n)
-	if err := errors.Join(from.checkEvents(ctx, o), m.checkEmpty(ctx)); err != nil {
+	from.unfit = func(_ int, key string, why error) error { return m.omit(keyOmission(key, why.Error())) }
+	if err := errors.Join(m.checkEvents(ctx, from), m.checkEmpty(ctx)); err != nil {
 		return Result{}, err
 	}
 	if _, err := n.run(ctx, []command{commandFor(n, checkpointKey, "del")}); err != nil { // an earlier follower cannot continue now
@@ -40,14 +41,18 @@ func followEvents(ctx context.Context, r *Redis, n Namespace, o *Options) (Resul
 			chans.Await(ctx, time.After(retryPause))
 		}
 	})
-	chans.Await(ctx, first)
+	select {
+	case <-first:
+	case <-ctx.Done():
+	case <-o.Stop:
+		return Result{}, ErrUnfinished
+	}
 	err := m.follow(ctx)
-	if err == nil { // some changes have no event, and no event is confirmed
-		m.Show(Status{Phase: Confirming})
-		began := time.Now()
-		if err = m.pass(ctx); err == nil && !m.quietFor(time.Since(began)) {
-			err = ErrStillWritten
-		}
+	if err == nil {
+		err = m.confirmEvents(ctx, from, n)
+	}
+	if err == nil {
+		err = m.omitFunctions(ctx)
 	}
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
@@ -56,25 +61,37 @@ func followEvents(ctx context.Context, r *Redis, n Namespace, o *Options) (Resul
 }
 
 // checkEvents returns an error if it is known that the events are off, or that a copy would lack something.
-func (s *redisStore) checkEvents(ctx context.Context, o *Options) error {
-	if err := s.open(ctx); err != nil {
+func (m *mirror) checkEvents(ctx context.Context, from *redisStore) error {
+	if err := from.open(ctx); err != nil {
 		return err
 	}
-	for _, conn := range s.conns {
+	known := true
+	for _, conn := range from.conns {
 		config, err := redis.StringMap(conn.Do("config", "get", "notify-keyspace-events"))
-		if flags := config["notify-keyspace-events"]; err != nil {
-			o.Warn("Redis does not say whether notify-keyspace-events has E and A: without them, changes arrive only in the last comparison")
+		flags, reported := config["notify-keyspace-events"]
+		if err != nil || !reported {
+			known = false
 		} else if !strings.Contains(flags, "E") || !strings.Contains(flags, "A") {
-			return fmt.Errorf("%s sends no keyspace events: set its notify-keyspace-events to %sEA", s, flags)
-		}
-		spaces, _ := Keyspaces(conn) // a scan says so if it needs them
-		for _, space := range spaces {
-			if space.ExpiringHashes > 0 && (s.Database == AllDatabases || s.Database == space.Database) {
-				return o.leaveOut(&LeftOut{}, omission{what: fmt.Sprintf("%d keys of database %d", space.ExpiringHashes, space.Database), why: rdb.FieldsExpire})
-			}
+			return fmt.Errorf("%s sends no keyspace events: set its notify-keyspace-events to %sEA", from, flags)
 		}
 	}
-	return nil
+	if known {
+		m.noteEventsOn()
+	} else {
+		m.Warn("Redis does not say whether notify-keyspace-events has E and A: without them, changes arrive only in the last comparison")
+	}
+	if _, err := from.writeCounts(ctx); err != nil {
+		m.Warn("the follower will not be able to confirm a switch, because " + err.Error())
+	}
+	return m.omitFunctions(ctx)
+}
+
+func (m *mirror) omitFunctions(ctx context.Context) error {
+	gaps, err := m.redis.Gaps(ctx)
+	if err != nil || gaps.Libraries == 0 {
+		return err
+	}
+	return m.omit(functionsOmission(gaps.Libraries))
 }
 
 // listen reports the events of all primaries until one of them fails or is replaced.
@@ -98,10 +115,16 @@ func (m *mirror) listen(ctx context.Context, subscribed func()) error {
 		conns = append(conns, redis.PubSubConn{Conn: conn.Conn})
 	}
 	m.lose()
-	subscribed()
+	if m.areEventsOn() {
+		subscribed()
+	}
 	for _, conn := range conns {
 		group.Go(func() error { return m.receive(conn) })
 	}
+	group.Go(func() error {
+		m.watchCounters(ctx, subscribed)
+		return nil
+	})
 	group.Go(func() error {
 		for chans.Await(ctx, time.After(layoutInterval)) {
 			if now, err := m.redis.Layout(ctx); err == nil && !now.Equal(layout) {
@@ -116,12 +139,46 @@ func (m *mirror) listen(ctx context.Context, subscribed func()) error {
 	return group.Wait()
 }
 
+// watchCounters notes if Redis is written without sending events, for as long as they are not known to be on. It calls observed once it
+// has watched for a while.
+func (m *mirror) watchCounters(ctx context.Context, observed func()) {
+	defer observed()
+	servers := &redisStore{Redis: m.redis}
+	defer servers.close()
+	before, _ := servers.states(ctx) // the end does not depend on this
+	for !m.areEventsOn() && chans.Await(ctx, time.After(quietTime)) {
+		now, _ := servers.states(ctx)
+		notGrown := func(a, b serverState) bool { return b.changes <= a.changes }
+		if len(before) == len(now) && !slices.EqualFunc(before, now, notGrown) {
+			m.mu.Lock()
+			m.mu.silent = !m.mu.eventsOn
+			m.mu.Unlock()
+		}
+		before = now
+		observed()
+	}
+}
+
+func (m *mirror) areEventsOn() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.mu.eventsOn
+}
+
+func (m *mirror) noteEventsOn() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.lost = m.mu.lost || m.mu.silent
+	m.mu.eventsOn, m.mu.silent = true, false
+}
+
 func (m *mirror) receive(conn redis.PubSubConn) error {
 	for {
 		switch message := conn.Receive().(type) {
 		case error:
 			return message
 		case redis.Message:
+			m.noteEventsOn()
 			digits, event, _ := strings.Cut(strings.TrimPrefix(message.Channel, "__keyevent@"), "__:")
 			number := int(numberOf(digits))
 			if key, err := m.redis.stored(number, string(message.Data)); err == nil && m.redis.wants(number) && event != "keymiss" { // the last comparison has the error

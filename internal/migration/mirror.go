@@ -36,6 +36,8 @@ type mirror struct {
 		lost bool
 		// writtenAt is when a key was last reported that has not just expired.
 		writtenAt time.Time
+		// eventsOn is set once Redis is known to send keyspace events. silent is set if it has been written before that.
+		eventsOn, silent bool
 	}
 }
 
@@ -83,7 +85,7 @@ func (m *mirror) quietFor(d time.Duration) bool {
 // catchUp copies what has been reported so far. It compares everything if that is not all.
 func (m *mirror) catchUp(ctx context.Context) (err error) {
 	m.mu.Lock()
-	dirty, since, lost := m.mu.dirty, m.mu.since, m.mu.lost
+	dirty, since, lost, silent := m.mu.dirty, m.mu.since, m.mu.lost, m.mu.silent
 	m.mu.dirty, m.mu.dirtyBytes, m.mu.lost = map[string]bool{}, 0, false
 	m.mu.Unlock()
 	if lost {
@@ -104,15 +106,21 @@ func (m *mirror) catchUp(ctx context.Context) (err error) {
 	if m.result.Changes += int64(len(dirty)); len(dirty) > 0 {
 		status.Lag = time.Since(since)
 	}
+	if silent {
+		status = Status{Phase: Waiting, Problem: "Redis is being written, but sends no keyspace events: set notify-keyspace-events to EA, or changes arrive only in the last comparison"}
+	}
 	if err == nil {
 		m.Show(status)
 	}
 	return err
 }
 
-// pass compares all keys, and copies those that differ.
+// omit leaves something out, and counts it.
+func (m *mirror) omit(one omission) error { return m.leaveOut(&m.result.LeftOut, one) }
+
+// pass compares all keys, and copies those that differ. It meets each key that is left out, so it counts those anew.
 func (m *mirror) pass(ctx context.Context) (err error) {
-	m.result.Keys, m.result.Extra = 0, 0
+	m.result.Keys, m.result.Extra, m.result.LeftOut = 0, 0, LeftOut{}
 	m.result.Outside, err = walk(ctx, m.redis, m.from, m.to, func(keys []string) error {
 		m.result.Keys += int64(len(keys))
 		m.Show(Status{Phase: Copying, Keys: m.result.Keys})
@@ -148,11 +156,19 @@ func (m *mirror) copyKeys(ctx context.Context, keys []string) error {
 func (m *mirror) write(ctx context.Context, entries []*entry) error {
 	var commands []command
 	for _, e := range entries {
-		switch delete(m.refusals, e.key); {
+		delete(m.refusals, e.key)
+		if e.lacks != "" {
+			if err := m.omit(keyOmission(e.key, e.lacks)); err != nil {
+				return err
+			}
+		}
+		excluded := e.lacks != "" && string(e.refused) == e.lacks
+		switch {
+		case excluded && len(e.key) > topology.MaxKeyBytes:
+		case excluded, e.kind == absent:
+			commands = append(commands, commandFor(m.to, e.key, "del"))
 		case e.refused != "":
 			m.refuse(e.key, e.refused)
-		case e.kind == absent:
-			commands = append(commands, commandFor(m.to, e.key, "del"))
 		case e.kind == "string":
 			commands = append(commands, commandFor(m.to, e.key, "set", append([]string{e.value}, e.lifetime("px")...)...))
 		default:

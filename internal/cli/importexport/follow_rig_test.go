@@ -1,12 +1,15 @@
 package importexport_test
 
 import (
+	"bytes"
 	"context"
+	"io"
 	"net"
 	"regexp"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/tidwall/redcon"
 
@@ -67,6 +70,10 @@ func disguise(t *testing.T, r realRedis, answer func(words []string, server func
 		for _, word := range cmd.Args {
 			words = append(words, string(word))
 		}
+		if words[0] == "psubscribe" { // from now on, the server sends unasked
+			go relay(c.Detach(), c.Context().(*resp.Conn), cmd.Raw)
+			return
+		}
 		reply := answer(words, func(words ...string) string {
 			reply, _ := c.Context().(*resp.Conn).Do(words...) // after a failure, kvctl times out
 			return reply
@@ -79,8 +86,17 @@ func disguise(t *testing.T, r realRedis, answer func(words []string, server func
 		conn, err := net.Dial("tcp", r.address)
 		c.SetContext(resp.New(conn))
 		return err == nil
-	}, func(c redcon.Conn, _ error) { c.Context().(*resp.Conn).Close() })
+	}, nil)
 	return "redis://" + l.Addr().String()
+}
+
+// relay sends a command to a server, and all that follows from there to a client.
+func relay(client redcon.DetachedConn, server net.Conn, command []byte) {
+	defer client.Close()
+	if server.SetDeadline(time.Time{}) == nil {
+		_, _ = io.Copy(server, bytes.NewReader(command)) // after a failure, kvctl times out
+		_, _ = io.Copy(client.NetConn(), server)
+	}
 }
 
 // background is a kvctl that runs until it is stopped.
@@ -128,6 +144,8 @@ func (b *background) said() string {
 	return b.mu.stderr.String()
 }
 
+func (b *background) hasSaid(text string) bool { return strings.Contains(b.said(), text) }
+
 func (b *background) hasEnded() bool {
 	select {
 	case <-b.ended:
@@ -148,7 +166,7 @@ func (b *background) until(what string, holds func() bool) {
 
 func (b *background) await(text string) {
 	b.t.Helper()
-	b.until("it says "+text, func() bool { return strings.Contains(b.said(), text) })
+	b.until("it says "+text, func() bool { return b.hasSaid(text) })
 }
 
 func (b *background) wait() clitest.Ran {

@@ -65,7 +65,7 @@ func TestFollowerDoesNotForkAgainAndAgain(t *testing.T) {
 	follower = inStep(t, f, "import", r.url(), "--replace")
 	follower.until("it pauses", func() bool {
 		r.do("swapdb 0 2")
-		return strings.Contains(follower.said(), "2 snapshots in a short time")
+		return follower.hasSaid("2 snapshots in a short time")
 	})
 	follower.stop().Want(t, 1, "do not switch")
 }
