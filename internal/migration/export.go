@@ -3,10 +3,12 @@ package migration
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
@@ -16,11 +18,63 @@ func Export(ctx context.Context, n Namespace, r *Redis, o Options) (Result, erro
 	defer to.close()
 	m := newMirror(&o, r, n, to)
 	m.removes = o.Replace
-	err := m.pass(ctx)
+	before, err := to.prepareExport(ctx)
+	if err == nil {
+		err = m.pass(ctx)
+	}
 	if err == nil { // for the keys that have changed while they were read
 		err = m.catchUp(ctx)
 	}
+	if err == nil {
+		err = to.checkKept(ctx, before)
+	}
 	return m.end(), err
+}
+
+// prepareExport returns the lifespans of the primaries before they get keys.
+func (s *redisStore) prepareExport(ctx context.Context) ([]lifespan, error) {
+	if err := s.noteVersions(ctx); err != nil {
+		return nil, err
+	}
+	return s.lifespans(ctx)
+}
+
+// lifespan changes when a primary may have lost keys that it has acknowledged: by a restart, a failover or an eviction.
+type lifespan struct {
+	runID       string
+	evictedKeys int64
+}
+
+// lifespans returns those of the present primaries, or nil if Redis does not permit INFO.
+func (s *redisStore) lifespans(ctx context.Context) ([]lifespan, error) {
+	s.close() // so that the primaries are looked up again
+	states, err := s.states(ctx)
+	if isRefusal(err) {
+		return nil, nil
+	}
+	return topology.Convert(states, func(s serverState) lifespan { return lifespan{runID: s.runID, evictedKeys: s.evictedKeys} }), err
+}
+
+var errNotKept = errors.New("the target may have lost keys meanwhile, because it has evicted some, restarted or failed over: check the maxmemory of Redis")
+
+// checkKept returns errNotKept if a primary is known to have another lifespan than before.
+func (s *redisStore) checkKept(ctx context.Context, before []lifespan) error {
+	now, err := s.lifespans(ctx)
+	if err == nil && !slices.Equal(now, before) {
+		return errNotKept
+	}
+	return err
+}
+
+// repairTarget compares all keys again, unless the primaries are known to have kept theirs: no watch reports what they lose. It returns
+// the lifespans from which on they have to keep them.
+func (m *mirror) repairTarget(ctx context.Context, to *redisStore, before []lifespan) ([]lifespan, error) {
+	now, err := to.lifespans(ctx)
+	if err != nil || (now != nil && slices.Equal(now, before)) {
+		return now, err
+	}
+	m.Warn("all keys are compared again, because Redis may have evicted some, restarted or failed over")
+	return now, m.pass(ctx)
 }
 
 // ExportAndFollow keeps a Redis equal to a namespace, which needs a feed, until it is stopped. It returns no error only if Redis has all
@@ -30,6 +84,10 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 	defer to.close()
 	m := newMirror(&o, r, n, to)
 	if err := m.checkEmpty(ctx); err != nil {
+		return Result{}, err
+	}
+	before, err := to.prepareExport(ctx)
+	if err != nil {
 		return Result{}, err
 	}
 	ctx, fail := context.WithCancelCause(ctx)
@@ -45,13 +103,19 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 		return m.end(), context.Cause(ctx)
 	}
 	m.lose()
-	err := m.follow(ctx)
+	err = m.follow(ctx)
+	if err == nil {
+		before, err = m.repairTarget(ctx, to, before)
+	}
 	if err == nil {
 		select {
 		case token = <-watermarks:
 		default:
 		}
 		err = m.confirm(ctx, n, token)
+	}
+	if err == nil {
+		err = to.checkKept(ctx, before)
 	}
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause

@@ -26,7 +26,9 @@ type mirror struct {
 	result  Result
 	// refusals has why keys are not in the target as they should be, up to maxRefusals.
 	refusals map[string]dump.Refusal
-	mu       struct {
+	// trimmed has the streams that were just written to a Redis without some of their pending entries.
+	trimmed map[string]bool
+	mu      struct {
 		sync.Mutex
 		// dirty has the keys that have changed since they were read, with their size. since is when the first of them was reported.
 		dirty      map[string]bool
@@ -47,7 +49,7 @@ const (
 )
 
 func newMirror(o *Options, r *Redis, from, to store) *mirror {
-	m := &mirror{Options: o, redis: r, from: from, to: to, removes: true, refusals: map[string]dump.Refusal{}}
+	m := &mirror{Options: o, redis: r, from: from, to: to, removes: true, refusals: map[string]dump.Refusal{}, trimmed: map[string]bool{}}
 	m.mu.dirty = map[string]bool{}
 	return m
 }
@@ -178,7 +180,10 @@ func (m *mirror) write(ctx context.Context, entries []*entry) error {
 			}
 		}
 	}
-	return m.send(ctx, commands)
+	if err := m.send(ctx, commands); err != nil {
+		return err
+	}
+	return m.restoreStreams(ctx)
 }
 
 // lifetime returns a word and the milliseconds that are left, or nothing.
@@ -198,10 +203,9 @@ func (m *mirror) writeCollection(ctx context.Context, e *entry, commands []comma
 			lines, err = dump.Commands(m.to.spell(e.key), e.kind, members)
 		}
 		for _, words := range lines {
-			if _, own := m.to.(Namespace); own {
-				words = withTrimmed(words)
+			if words = m.to.fit(words); words != nil {
+				commands = append(commands, command{e.key, words})
 			}
-			commands = append(commands, command{e.key, words})
 		}
 		if refusal, is := err.(dump.Refusal); is {
 			m.refuse(e.key, refusal)
@@ -219,21 +223,13 @@ func (m *mirror) writeCollection(ctx context.Context, e *entry, commands []comma
 	return commands, nil
 }
 
-// withTrimmed has Kvasir store a pending entry also if the stream no longer has it.
-func withTrimmed(words []string) []string {
-	if words[0] == "xclaim" {
-		return append(words, "trimmed")
-	}
-	return words
-}
-
 func (m *mirror) send(ctx context.Context, commands []command) error {
 	replies, err := m.to.run(ctx, commands)
 	for i := 0; i < len(commands) && err == nil; i++ {
 		if refusal, is := replies[i].(dump.Refusal); is {
 			m.refuse(commands[i].key, refusal)
 		} else if claimed, is := replies[i].([]any); is && len(claimed) == 0 && commands[i].words[0] == "xclaim" {
-			m.refuse(commands[i].key, "pending entries were trimmed from the stream, and Redis cannot be given those: remove them with XACK")
+			m.trimmed[commands[i].key] = true
 		}
 	}
 	return err

@@ -23,6 +23,8 @@ type store interface {
 	scan(ctx context.Context, yield func(keys []string) error) error
 	// spell returns the word for a key in commands.
 	spell(key string) string
+	// fit returns a command of dump.Commands in the form that the store needs, or nil if it needs none.
+	fit(words []string) []string
 	// run returns a reply for each command, as dump.Parse does. Those of one key run in their order.
 	run(context.Context, []command) ([]any, error)
 }
@@ -47,6 +49,8 @@ type redisStore struct {
 	// conns has an open connection to each primary, or none. selected has their databases.
 	conns    []Conn
 	selected []int
+	// oldest is the lowest version that a server has reported, or 0. Only an export asks.
+	oldest int
 	// unfit, unless it is nil, gets the keys that a scan finds and that have no place in a namespace. Otherwise they end the scan.
 	unfit func(number int, key string, why error) error
 }

@@ -316,7 +316,7 @@ func (f *follower) load(p rdb.Piece) (commands [][]string, _ error) {
 		commands = [][]string{{"set", key, string(p.Value)}}
 	default:
 		commands, err = dump.Commands(key, p.Type, topology.Convert(p.Members, func(words []string) dump.Member { return words }))
-		commands = topology.Convert(commands, withTrimmed)
+		commands = topology.Convert(commands, f.to.fit)
 	}
 	if err != nil {
 		return nil, permanent{fmt.Errorf("key %.100q: %w", p.Key, err)}

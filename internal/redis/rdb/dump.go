@@ -15,15 +15,22 @@ const (
 )
 
 // Dump returns the payload for the only piece of a key. Its consumers are said to be seen at a time.
-// REQUIRES: the members fit the type, and are in the order in which Read yields them.
-func Dump(p Piece, nowMillis int64) []byte {
-	kind, version := map[string]byte{"list": kindList, "set": kindSet, "hash": kindHash, "zset": kindSortedSet, "stream": kindStream2}[p.Type], plainVersion
+// REQUIRES: the members fit the type. A stream has its entries, its history, and then each group followed by its consumers and pending entries.
+func Dump(p Piece, nowMillis int64) []byte { return dump(p, nowMillis, kindStream2) }
+
+// DumpForRedis6 is Dump without the counters of streams, which came with Redis 7.
+func DumpForRedis6(p Piece, nowMillis int64) []byte { return dump(p, nowMillis, kindStream1) }
+
+func dump(p Piece, nowMillis int64, streamKind byte) []byte {
+	kind, version := map[string]byte{"list": kindList, "set": kindSet, "hash": kindHash, "zset": kindSortedSet, "stream": streamKind}[p.Type], plainVersion
 	w := writer{kind}
 	switch kind {
 	case kindString:
 		w.text(string(p.Value))
+	case kindStream1:
+		w.stream(kind, p.Members, nowMillis)
 	case kindStream2:
-		w.stream(p.Members, nowMillis)
+		w.stream(kind, p.Members, nowMillis)
 		version = streamVersion
 	default:
 		w.length(uint64(len(p.Members)))
@@ -99,7 +106,7 @@ func sections(members [][]string, word string) (all [][][]string) {
 // nodeEntries is how many entries share a listpack, as in Redis.
 const nodeEntries = 100
 
-func (w *writer) stream(members [][]string, nowMillis int64) {
+func (w *writer) stream(kind byte, members [][]string, nowMillis int64) {
 	count := slices.IndexFunc(members, func(m []string) bool { return m[0] == "history" })
 	entries, history, first := members[:count], members[count], id{}
 	w.length(uint64((count + nodeEntries - 1) / nodeEntries))
@@ -110,20 +117,24 @@ func (w *writer) stream(members [][]string, nowMillis int64) {
 	}
 	w.length(uint64(count))
 	w.id(idOf(history[1]))
-	w.id(first)
-	w.id(idOf(history[3]))
-	w.length(uint64(numberOf(history[2])))
+	if kind >= kindStream2 {
+		w.id(first)
+		w.id(idOf(history[3]))
+		w.length(uint64(numberOf(history[2])))
+	}
 	groups := sections(members, "group")
 	w.length(uint64(len(groups)))
 	for _, g := range groups {
-		w.group(g, nowMillis)
+		w.group(kind, g, nowMillis)
 	}
 }
 
-func (w *writer) group(members [][]string, nowMillis int64) {
+func (w *writer) group(kind byte, members [][]string, nowMillis int64) {
 	w.text(members[0][1])
 	w.id(idOf(members[0][2]))
-	w.length(uint64(numberOf(members[0][3])))
+	if kind >= kindStream2 {
+		w.length(uint64(numberOf(members[0][3])))
+	}
 	pending := slices.DeleteFunc(slices.Clone(members), func(m []string) bool { return m[0] != "pending" })
 	slices.SortFunc(pending, func(a, b []string) int { return idOf(a[3]).compare(idOf(b[3])) })
 	w.length(uint64(len(pending)))
@@ -132,14 +143,26 @@ func (w *writer) group(members [][]string, nowMillis int64) {
 		w.millis(numberOf(p[4]))
 		w.length(uint64(numberOf(p[5])))
 	}
-	consumers := sections(members, "consumer")
+	// A consumer may appear only in its pending entries, if the stream was read while it changed.
+	var consumers []string
+	owned := map[string][]id{}
+	for _, m := range members[1:] {
+		ids, known := owned[m[2]]
+		if !known {
+			consumers = append(consumers, m[2])
+		}
+		if m[0] == "pending" {
+			ids = append(ids, idOf(m[3]))
+		}
+		owned[m[2]] = ids
+	}
 	w.length(uint64(len(consumers)))
-	for _, c := range consumers {
-		w.text(c[0][2])
+	for _, name := range consumers {
+		w.text(name)
 		w.millis(nowMillis)
-		w.length(uint64(len(c) - 1))
-		for _, p := range c[1:] {
-			*w = append(*w, idOf(p[3]).raw()...)
+		w.length(uint64(len(owned[name])))
+		for _, i := range owned[name] {
+			*w = append(*w, i.raw()...)
 		}
 	}
 }
