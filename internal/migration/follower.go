@@ -323,7 +323,7 @@ func (f *follower) follow(ctx context.Context, replicas []*replica, chunks <-cha
 		case m := <-marks:
 			// What a primary has sent before it failed is applied first, and the replica's error follows that.
 			if failure = m.err; failure == nil {
-				p.ahead = append(p.ahead[:min(len(p.ahead), maxMarks)], m)
+				p.add(m)
 				f.noteStale(m.stale)
 			} else if marks = nil; len(chunks) > 0 && mayPass(failure) {
 				failure, marks = nil, delayed(m)
@@ -387,7 +387,7 @@ func (f *follower) take(ctx context.Context, c chunk, p *progress) error {
 			return err
 		}
 		if wrote {
-			p.written[c.shard] = cmd.end
+			p.written[c.shard] = max(p.written[c.shard], cmd.end)
 		}
 		f.at.Shards[c.shard].Offset = cmd.end
 	}

@@ -13,6 +13,8 @@ import (
 type mark struct {
 	at      time.Time
 	offsets []int64
+	// changed is set for the primaries whose counter of writes has grown since the last mark.
+	changed []bool
 	// shuttingDown is set if a server waits for its replicas before it ends.
 	shuttingDown bool
 	// stale, unless it is nil, says why the offsets may be behind those of the server that takes the writes.
@@ -43,6 +45,8 @@ type prober struct {
 	histories []string
 	layoutAt  time.Time
 	stopped   func() bool
+	// last has the states at the last mark.
+	last []serverState
 }
 
 // run sends marks, and at last an error.
@@ -82,6 +86,10 @@ func (p *prober) fill(ctx context.Context, m *mark, final bool) error {
 		if state.history != p.histories[i] {
 			return errFailover
 		}
+		// A deletion looks like an expiry in the commands, but only the deletion is counted. The counter is of no use on a replica,
+		// which counts both, or if applications may keep writing other databases.
+		counts := p.last != nil && state.primary == "" && p.store.Database == AllDatabases
+		m.changed = append(m.changed, counts && state.changes > p.last[i].changes)
 		if final {
 			if state, err = p.store.origin(ctx, host, state); err != nil {
 				return err
@@ -91,6 +99,7 @@ func (p *prober) fill(ctx context.Context, m *mark, final bool) error {
 		m.shuttingDown = m.shuttingDown || state.shuttingDown
 		m.stale = errors.Join(m.stale, state.checkLink(host))
 	}
+	p.last = states
 	if final {
 		return p.store.checkSettled(ctx)
 	}
@@ -119,12 +128,21 @@ type progress struct {
 	// ahead has the marks that are not reached yet, and reached is the last one that is. quiet is the first one after the last write.
 	ahead          []mark
 	reached, quiet mark
-	// written has the offsets after the last commands that did more than delete, which is also how keys expire.
+	// written has the offsets after the last commands that an application is known to have sent.
 	written []int64
 }
 
 // maxMarks bounds those that are kept. Beyond that, the lag is less exact.
 const maxMarks = 1000
+
+func (p *progress) add(m mark) {
+	p.ahead = append(p.ahead[:min(len(p.ahead), maxMarks)], m)
+	for i, changed := range m.changed {
+		if changed {
+			p.written[i] = max(p.written[i], m.offsets[i])
+		}
+	}
+}
 
 func (p *progress) advance(shards []position) {
 	applied := mark{}

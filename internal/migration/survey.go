@@ -198,7 +198,7 @@ func (s *Survey) ask(conn redis.Conn, r *Redis) {
 		}
 	}
 	if primary := infoField(info, "master_host"); primary != "" {
-		s.Notes = append(s.Notes, "the server is a replica of "+primary+": to confirm a switch, --follow has to reach that primary, too, with the same login")
+		s.Notes = append(s.Notes, "the server is a replica of "+primary+": it knows only the commands that it replicates, and to confirm a switch, --follow has to reach that primary, too, with the same login")
 	}
 	if r.Mode == "cluster" {
 		s.Notes = append(s.Notes, "Kvasir has no Cluster mode: programs connect to it as to a single Redis")

@@ -142,3 +142,20 @@ func TestFollowingShardsWhoseSlotsMove(t *testing.T) {
 	b.do("cluster setslot 1 importing", a.do("cluster myid"))
 	follower.stop().Want(t, 1, "do not switch", "are moving")
 }
+
+func TestDeletionsAreWritesAndExpiriesAreNot(t *testing.T) {
+	r := startSource(t)
+	f, _ := redisTarget(t)
+	r.do("debug populate 10000")
+	follower, next := inStep(t, f, "import", r.url()), 0
+	follower.until("it has ended", func() bool {
+		r.do("del", fmt.Sprint("key:", next))
+		next++
+		follower.interrupt()
+		return follower.hasEnded()
+	})
+	follower.wait().Want(t, 1, "still being written")
+
+	r.do("eval", "for i = 1, 1000 do redis.call('set', i, i, 'px', i * 60) end", 0)
+	inStep(t, f, "import", r.url()).stop().Want(t, 0, "safe to switch")
+}

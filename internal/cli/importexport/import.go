@@ -55,7 +55,8 @@ REDISCLI_AUTH. All types are copied, with their expiry, into a namespace with --
 read. Begin with --dry-run, which needs no cluster. An RDB file of Redis or Valkey works, too.
 
 With --follow, the namespace is kept equal to all databases, or to the one in the address. To
-switch, stop the writers and press Ctrl-C: the exit code is 0 if the namespace has all. After an
+switch, stop the writers and press Ctrl-C: the exit code is 0 if the namespace has all. With
+--partial, it is also 0 if something was left out, and the last message counts that. After an
 interruption, the same command continues.
 
 parquet: the columns key and value, or those of --key-column and --value-column. Without a column
