@@ -212,12 +212,15 @@ func (f *follower) connect(ctx context.Context) (replicas []*replica, _ error) {
 	if f.at.Shards == nil {
 		f.Show(Status{Phase: Copying})
 	}
+	// In a Valkey Cluster, CLUSTER SETSLOT fails unless each replica that has named a version acknowledges it within 2 s. So the follower
+	// names one there only once a snapshot has failed without.
+	namesVersion := f.from.Mode != "cluster" || f.snapshots.failures > 0
 	for i, host := range f.layout.Primaries {
 		var after position
 		if f.at.Shards != nil {
 			after = f.at.Shards[i]
 		}
-		p, err := f.from.openReplica(ctx, host, after)
+		p, err := f.from.openReplica(ctx, host, after, namesVersion)
 		if err != nil {
 			return replicas, err
 		}

@@ -36,7 +36,9 @@ type replica struct {
 	// from is where its commands begin. full is set if a snapshot precedes them.
 	from position
 	full bool
-	in   *bufio.Reader
+	// namesVersion is set if the primary was told that it may use its newest format.
+	namesVersion bool
+	in           *bufio.Reader
 	// applied is the offset up to which the namespace has the commands.
 	applied atomic.Int64
 	spool   *spool
@@ -55,15 +57,15 @@ const (
 )
 
 // openReplica asks a primary for the commands after a position. The caller must close the replica.
-func (r *Redis) openReplica(ctx context.Context, host string, after position) (*replica, error) {
+func (r *Redis) openReplica(ctx context.Context, host string, after position, namesVersion bool) (*replica, error) {
 	conn, err := r.Dial(ctx, host)
 	if err != nil {
 		return nil, err
 	}
-	p := &replica{conn: conn, from: after, spool: newSpool()}
+	p := &replica{conn: conn, from: after, namesVersion: namesVersion, spool: newSpool()}
 	ctx, p.stop = context.WithCancel(ctx)
 	context.AfterFunc(ctx, func() { conn.raw.Close() })
-	if err = r.introduce(conn); err == nil {
+	if err = r.introduce(conn, namesVersion); err == nil {
 		p.in = bufio.NewReaderSize(p.spool, 256<<10)
 		p.running.Go(func() { p.spool.fill(patient{conn.raw}) })
 		err = p.ask(ctx)
@@ -79,13 +81,15 @@ func (r *Redis) openReplica(ctx context.Context, host string, after position) (*
 }
 
 // introduce tells a primary what kind of replica the follower is.
-func (r *Redis) introduce(conn Conn) error {
+func (r *Redis) introduce(conn Conn, namesVersion bool) error {
 	if _, err := conn.Do("replconf", "capa", "eof", "capa", "psync2"); err != nil {
 		return err
 	}
 	// Without a version, Valkey forks for a snapshot in an old format, and fails if its data does not fit that. Redis refuses the option.
-	if _, err := conn.Do("replconf", "version", "9.0.0"); err != nil && !isRefusal(err) {
-		return err
+	if namesVersion {
+		if _, err := conn.Do("replconf", "version", "9.0.0"); err != nil && !isRefusal(err) {
+			return err
+		}
 	}
 	if r.Mode != "sentinel" && !isWatched(conn) {
 		return nil
@@ -180,7 +184,7 @@ var errNoSnapshot = permanent{errors.New("the snapshot has failed: Redis closed 
 // snapshot reads the one that precedes the commands.
 func (p *replica) snapshot(yield func(rdb.Piece) error) (notes rdb.Notes, _ error) {
 	head, err := p.line()
-	if errors.Is(err, errHungUp) {
+	if errors.Is(err, errHungUp) && p.namesVersion {
 		return notes, errNoSnapshot
 	} else if err != nil {
 		return notes, err

@@ -158,6 +158,9 @@ func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield 
 			_, err = redis.Scan(replies, &cursor, &names)
 		}
 		for _, name := range names {
+			if s.layout.shardOf(name) != shard { // it is left from a move of its slot, and no client can read it
+				continue
+			}
 			if key, why := s.stored(number, name); why != nil {
 				err = cmp.Or(err, s.reportUnfit(number, name, why))
 			} else {

@@ -52,6 +52,9 @@ func (f *follower) translate(ctx context.Context, shard int, args [][]byte) ([][
 		}
 		return nil, beginAgain("Redis has run SWAPDB")
 	case "restore-asking", "trimslots", "sflush", "cluster":
+		if name == "cluster" && len(args) > 1 && isWord(args[1], "setslot", "failover") { // these move no keys, and the layout shows their effect
+			return nil, nil
+		}
 		return nil, beginAgain("Redis has run " + strings.ToUpper(name))
 	case "move", "copy":
 		return f.betweenDatabases(shard, name, textsOf(args))

@@ -59,6 +59,8 @@ func TestTranslate(t *testing.T) {
 			{20, 20, "COPY a b DB 20", "[copy a b replace]"},
 			{20, 20, "MOVE a 1", "[del a]"},
 			{20, 1, "MOVE a 20", "has come from another database"},
+			{AllDatabases, 0, "CLUSTER SETSLOT 1 STABLE", "[] <nil>"},
+			{AllDatabases, 0, "CLUSTER FLUSHSLOT 1", "has run CLUSTER"},
 			{20, 1, "FLUSHDB", "[] <nil>"},
 			{20, 1, "SWAPDB 1 2", "[] <nil>"},
 			{20, 1, "SWAPDB 1 20", "SWAPDB"},

@@ -16,8 +16,8 @@ func changeInfo(reply, old, with string) string {
 	return bulkString(strings.ReplaceAll(text, old, with))
 }
 
-// asValkeyCluster returns the URL of a Cluster of one node that has several databases.
-func asValkeyCluster(t *testing.T, r realRedis) string {
+// asValkeyCluster is disguise for a Cluster of one node that has several databases.
+func asValkeyCluster(t *testing.T, r realRedis, answer answerer) string {
 	var address atomic.Value
 	url := disguise(t, r, func(words []string, server func(...string) string) string {
 		switch strings.Join(words, " ") {
@@ -29,7 +29,7 @@ func asValkeyCluster(t *testing.T, r realRedis) string {
 			host, port, _ := net.SplitHostPort(address.Load().(string))
 			return "*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n" + bulkString(host) + ":" + port + "\r\n"
 		}
-		return server(words...)
+		return answer(words, server)
 	})
 	address.Store(strings.TrimPrefix(url, "redis://"))
 	return url
@@ -60,7 +60,7 @@ func TestAClusterWithSeveralDatabases(t *testing.T) {
 	r.do("set a 1")
 	r.do("select 3")
 	r.do("set hidden 2")
-	url := asValkeyCluster(t, r)
+	url := asValkeyCluster(t, r, func(words []string, server func(...string) string) string { return server(words...) })
 	run(url, "--dry-run").Want(t, 0, "cluster", `"hidden"`)
 	run(url).Want(t, 1, "1 in database 3")
 	f.Run("compare", url, "-n", "r").Want(t, 1, `3  "hidden"  only in Redis`)

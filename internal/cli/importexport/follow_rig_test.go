@@ -58,8 +58,11 @@ func (r realRedis) info(name string) string {
 	return found[1]
 }
 
-// disguise returns the URL of a proxy, which lets a function answer each command. The function can pass commands on to the server.
-func disguise(t *testing.T, r realRedis, answer func(words []string, server func(...string) string) string) string {
+// answerer returns the reply to a command. It can pass commands on to the server.
+type answerer func(words []string, server func(...string) string) string
+
+// disguise returns the URL of a proxy before a server.
+func disguise(t *testing.T, r realRedis, answer answerer) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -70,10 +70,11 @@ func TestFollowerDoesNotForkAgainAndAgain(t *testing.T) {
 	follower.stop().Want(t, 1, "do not switch")
 }
 
-// Valkey forks, and hangs up if its data needs a newer format than the replica has named.
-func TestFollowerAsksOnceForASnapshotThatFails(t *testing.T) {
+// Valkey forks, and hangs up if its data needs a newer format than the replica has named. In a Cluster, a replica that names one holds
+// up the moves of slots, so the first attempt there is without.
+func TestFollowerGivesUpOnASnapshotThatFails(t *testing.T) {
 	var snapshots, versions atomic.Int64
-	url := disguise(t, startSource(t), func(words []string, server func(...string) string) string {
+	hangUp := func(words []string, server func(...string) string) string {
 		switch line := strings.Join(words, " "); {
 		case line == "replconf version 9.0.0":
 			versions.Add(1)
@@ -84,13 +85,18 @@ func TestFollowerAsksOnceForASnapshotThatFails(t *testing.T) {
 			return "+FULLRESYNC 34ed9735e2af37cfac116770966094e578560d48 0\r\n"
 		}
 		return server(words...)
-	})
+	}
+	r := startSource(t)
 	f, _ := redisTarget(t)
-	follower := inBackground(t, f, "import", url)
-	follower.until("it ends or asks again", func() bool { return follower.hasEnded() || snapshots.Load() > 1 })
-	follower.stop().Want(t, 1, "instead of sending it", "hash fields that expire")
-	if snapshots.Load() != 1 || versions.Load() != 1 {
-		t.Errorf("it has asked for %d snapshots, and named its version %d times", snapshots.Load(), versions.Load())
+	for url, attempts := range map[string]int64{disguise(t, r, hangUp): 1, asValkeyCluster(t, r, hangUp): 2} {
+		snapshots.Store(0)
+		versions.Store(0)
+		follower := inBackground(t, f, "import", url)
+		follower.until("it ends or asks again", func() bool { return follower.hasEnded() || snapshots.Load() > attempts })
+		follower.stop().Want(t, 1, "instead of sending it", "hash fields that expire")
+		if snapshots.Load() != attempts || versions.Load() != 1 {
+			t.Errorf("it has asked for %d snapshots, want %d, and named its version %d times", snapshots.Load(), attempts, versions.Load())
+		}
 	}
 }
 
