@@ -26,7 +26,9 @@ type mirror struct {
 	result  Result
 	// refusals has why keys are not in the target as they should be, up to maxRefusals.
 	refusals map[string]dump.Refusal
-	mu       struct {
+	// trimmed has the streams that were just written to a Redis without some of their pending entries.
+	trimmed map[string]bool
+	mu      struct {
 		sync.Mutex
 		// dirty has the keys that have changed since they were read, with their size. since is when the first of them was reported.
 		dirty      map[string]bool
@@ -36,6 +38,8 @@ type mirror struct {
 		lost bool
 		// writtenAt is when a key was last reported that has not just expired.
 		writtenAt time.Time
+		// eventsOn is set once Redis is known to send keyspace events. silent is set if it has been written before that.
+		eventsOn, silent bool
 	}
 }
 
@@ -45,7 +49,7 @@ const (
 )
 
 func newMirror(o *Options, r *Redis, from, to store) *mirror {
-	m := &mirror{Options: o, redis: r, from: from, to: to, removes: true, refusals: map[string]dump.Refusal{}}
+	m := &mirror{Options: o, redis: r, from: from, to: to, removes: true, refusals: map[string]dump.Refusal{}, trimmed: map[string]bool{}}
 	m.mu.dirty = map[string]bool{}
 	return m
 }
@@ -83,7 +87,7 @@ func (m *mirror) quietFor(d time.Duration) bool {
 // catchUp copies what has been reported so far. It compares everything if that is not all.
 func (m *mirror) catchUp(ctx context.Context) (err error) {
 	m.mu.Lock()
-	dirty, since, lost := m.mu.dirty, m.mu.since, m.mu.lost
+	dirty, since, lost, silent := m.mu.dirty, m.mu.since, m.mu.lost, m.mu.silent
 	m.mu.dirty, m.mu.dirtyBytes, m.mu.lost = map[string]bool{}, 0, false
 	m.mu.Unlock()
 	if lost {
@@ -104,15 +108,21 @@ func (m *mirror) catchUp(ctx context.Context) (err error) {
 	if m.result.Changes += int64(len(dirty)); len(dirty) > 0 {
 		status.Lag = time.Since(since)
 	}
+	if silent {
+		status = Status{Phase: Waiting, Problem: "Redis is being written, but sends no keyspace events: set notify-keyspace-events to EA, or changes arrive only in the last comparison"}
+	}
 	if err == nil {
 		m.Show(status)
 	}
 	return err
 }
 
-// pass compares all keys, and copies those that differ.
+// omit leaves something out, and counts it.
+func (m *mirror) omit(one omission) error { return m.leaveOut(&m.result.LeftOut, one) }
+
+// pass compares all keys, and copies those that differ. It meets each key that is left out, so it counts those anew.
 func (m *mirror) pass(ctx context.Context) (err error) {
-	m.result.Keys, m.result.Extra = 0, 0
+	m.result.Keys, m.result.Extra, m.result.LeftOut = 0, 0, LeftOut{}
 	m.result.Outside, err = walk(ctx, m.redis, m.from, m.to, func(keys []string) error {
 		m.result.Keys += int64(len(keys))
 		m.Show(Status{Phase: Copying, Keys: m.result.Keys})
@@ -148,11 +158,19 @@ func (m *mirror) copyKeys(ctx context.Context, keys []string) error {
 func (m *mirror) write(ctx context.Context, entries []*entry) error {
 	var commands []command
 	for _, e := range entries {
-		switch delete(m.refusals, e.key); {
+		delete(m.refusals, e.key)
+		if e.lacks != "" {
+			if err := m.omit(keyOmission(e.key, e.lacks)); err != nil {
+				return err
+			}
+		}
+		excluded := e.lacks != "" && string(e.refused) == e.lacks
+		switch {
+		case excluded && len(e.key) > topology.MaxKeyBytes:
+		case excluded, e.kind == absent:
+			commands = append(commands, commandFor(m.to, e.key, "del"))
 		case e.refused != "":
 			m.refuse(e.key, e.refused)
-		case e.kind == absent:
-			commands = append(commands, commandFor(m.to, e.key, "del"))
 		case e.kind == "string":
 			commands = append(commands, commandFor(m.to, e.key, "set", append([]string{e.value}, e.lifetime("px")...)...))
 		default:
@@ -162,7 +180,10 @@ func (m *mirror) write(ctx context.Context, entries []*entry) error {
 			}
 		}
 	}
-	return m.send(ctx, commands)
+	if err := m.send(ctx, commands); err != nil {
+		return err
+	}
+	return m.restoreStreams(ctx)
 }
 
 // lifetime returns a word and the milliseconds that are left, or nothing.
@@ -182,10 +203,9 @@ func (m *mirror) writeCollection(ctx context.Context, e *entry, commands []comma
 			lines, err = dump.Commands(m.to.spell(e.key), e.kind, members)
 		}
 		for _, words := range lines {
-			if _, own := m.to.(Namespace); own {
-				words = withTrimmed(words)
+			if words = m.to.fit(words); words != nil {
+				commands = append(commands, command{e.key, words})
 			}
-			commands = append(commands, command{e.key, words})
 		}
 		if refusal, is := err.(dump.Refusal); is {
 			m.refuse(e.key, refusal)
@@ -203,21 +223,13 @@ func (m *mirror) writeCollection(ctx context.Context, e *entry, commands []comma
 	return commands, nil
 }
 
-// withTrimmed has Kvasir store a pending entry also if the stream no longer has it.
-func withTrimmed(words []string) []string {
-	if words[0] == "xclaim" {
-		return append(words, "trimmed")
-	}
-	return words
-}
-
 func (m *mirror) send(ctx context.Context, commands []command) error {
 	replies, err := m.to.run(ctx, commands)
 	for i := 0; i < len(commands) && err == nil; i++ {
 		if refusal, is := replies[i].(dump.Refusal); is {
 			m.refuse(commands[i].key, refusal)
 		} else if claimed, is := replies[i].([]any); is && len(claimed) == 0 && commands[i].words[0] == "xclaim" {
-			m.refuse(commands[i].key, "pending entries were trimmed from the stream, and Redis cannot be given those: remove them with XACK")
+			m.trimmed[commands[i].key] = true
 		}
 	}
 	return err
