@@ -58,6 +58,22 @@ func (s *step) endsBefore(timestamp uint64) bool {
 	return len(s.records) >= times*stepRecords || s.bytes >= times*stepBytes
 }
 
+// withWaiting returns the step and some of those that wait behind it, joined where they are small. A step takes several round trips however
+// small it is. If the replicas are far away, a copier that applied one for each watermark would never catch up.
+func (s *step) withWaiting(waiting <-chan *step) []*step {
+	for s.watermark != nil && len(s.records) < stepRecords && s.bytes < stepBytes && len(waiting) > 0 {
+		next := <-waiting
+		if next.watermark == nil { // it must not take the place of a watermark
+			return []*step{s, next}
+		}
+		for _, r := range next.records {
+			s.add(r)
+		}
+		s.last, s.watermark, s.arrived = max(s.last, next.last), next.watermark, next.arrived
+	}
+	return []*step{s}
+}
+
 // watch sends the changes after a token, in steps.
 func (c *copier) watch(ctx context.Context, token []byte, steps chan<- *step) error {
 	s := &step{}
@@ -138,7 +154,7 @@ func (c *copier) follow(ctx context.Context) error {
 	}
 	c.began = c.at.GetWatermark()
 	group, ctx := errgroup.WithContext(ctx)
-	steps, token := make(chan *step, 2), c.at.GetToken()
+	steps, token := make(chan *step, 3), c.at.GetToken()
 	group.Go(func() error { return c.watch(ctx, token, steps) })
 	group.Go(func() (err error) {
 		for whole := false; err == nil; {
@@ -158,9 +174,14 @@ func (c *copier) follow(ctx context.Context) error {
 			case <-c.stopping:
 			case <-scan:
 				err = c.scanPage(ctx)
-			case s := <-steps:
-				c.pace.written = c.pace.written || len(s.records) > 0
-				whole, err = s.watermark != nil, c.take(ctx, s)
+			case first := <-steps:
+				for _, s := range first.withWaiting(steps) {
+					c.pace.written = c.pace.written || len(s.records) > 0
+					whole = s.watermark != nil
+					if err = c.take(ctx, s); err != nil {
+						break
+					}
+				}
 			}
 		}
 		return err
