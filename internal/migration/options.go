@@ -2,7 +2,6 @@ package migration
 
 import (
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 
@@ -23,8 +22,8 @@ type Options struct {
 	Show func(Status)
 	Warn func(string)
 
-	// leftOut has the causes for which Warn was called.
-	leftOut map[string]bool
+	// warned has the causes for which warnOnce was called.
+	warned map[string]bool
 }
 
 // Phase is a part of a migration.
@@ -59,6 +58,8 @@ type Result struct {
 	Extra, Outside int
 	// Refused has an error for each key that is missing in the target, or incomplete.
 	Refused []error
+	// LeftOut includes what earlier runs have left out since the last copy of all keys.
+	LeftOut LeftOut
 }
 
 // The ends of a migration after which programs must not switch.
@@ -69,6 +70,8 @@ var (
 	ErrStillWritten = errors.New("the source is still being written")
 	// ErrUnfinished is the error of one that was stopped before it had all keys.
 	ErrUnfinished = errors.New("the copy is not complete")
+	// ErrUnconfirmed is the error of one that cannot find out whether it has all writes.
+	ErrUnconfirmed = errors.New("the last writes cannot be confirmed")
 )
 
 var errFailover = errors.New("the primaries of Redis have changed")
@@ -90,19 +93,17 @@ func (o *Options) stopped() bool {
 	}
 }
 
-// leaveOut returns the error for something that Kvasir lacks. With Partial, it warns once for each cause instead.
-func (o *Options) leaveOut(what, why string) error {
-	if !o.Partial {
-		return permanent{fmt.Errorf("%s: %s; to leave such things out, use --partial", what, why)}
+// maxWarnings bounds the causes that warnOnce remembers, and reports.
+const maxWarnings = 100
+
+func (o *Options) warnOnce(cause, text string) {
+	if o.warned == nil {
+		o.warned = map[string]bool{}
 	}
-	if o.leftOut == nil {
-		o.leftOut = map[string]bool{}
+	if !o.warned[cause] && len(o.warned) < maxWarnings {
+		o.warned[cause] = true
+		o.Warn(text)
 	}
-	if !o.leftOut[why] && len(o.leftOut) < 100 {
-		o.leftOut[why] = true
-		o.Warn(fmt.Sprintf("left out, now and from now on: %s: %s", what, why))
-	}
-	return nil
 }
 
 // permanent is an error that another attempt would have, too.

@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"github.com/gomodule/redigo/redis"
+
+	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 )
 
 // Address says how to reach a Redis.
@@ -92,10 +94,7 @@ func modeOf(conn redis.Conn) string {
 	if mode := cmp.Or(infoField(info, "redis_mode"), infoField(info, "server_mode")); mode != "" {
 		return mode
 	}
-	hello, _ := conn.Do("hello", 2)
-	_, rest, _ := strings.Cut(fmt.Sprintf("%s", hello), " mode ")
-	mode, _, _ := strings.Cut(rest, " ")
-	return mode
+	return helloField(conn, "mode")
 }
 
 // infoField returns a field of a reply to INFO, or "".
@@ -242,12 +241,9 @@ func (r *Redis) askSentinel(conn redis.Conn) (l Layout, sentinels []string, _ er
 	return Layout{Primaries: []string{net.JoinHostPort(at[0], at[1])}}, sentinels, err
 }
 
-// hashSlots is the number of slots of each Redis Cluster.
-const hashSlots = 16384
-
 func (r *Redis) askCluster(conn redis.Conn) (l Layout, nodes []string, _ error) {
 	ranges, err := redis.Values(conn.Do("cluster", "slots"))
-	owners := make([]string, hashSlots)
+	owners := make([]string, rdb.Slots)
 	for len(ranges) > 0 && err == nil {
 		var fields, primary []any
 		var first, last, port int
@@ -259,7 +255,7 @@ func (r *Redis) askCluster(conn redis.Conn) (l Layout, nodes []string, _ error) 
 			_, err = redis.Scan(primary, &host, &port)
 		}
 		address := net.JoinHostPort(cmp.Or(host, r.url.Hostname()), strconv.Itoa(port))
-		for slot := max(first, 0); slot <= min(last, hashSlots-1); slot++ {
+		for slot := max(first, 0); slot <= min(last, rdb.Slots-1); slot++ {
 			owners[slot] = address
 		}
 	}
@@ -280,14 +276,7 @@ func (l Layout) shardOf(key string) int {
 	if l.shards == nil {
 		return 0
 	}
-	if _, rest, found := strings.Cut(key, "{"); found && strings.IndexByte(rest, '}') > 0 {
-		key = rest[:strings.IndexByte(rest, '}')]
-	}
-	var crc uint16 // of XMODEM
-	for i := range 8 * len(key) {
-		crc = crc<<1 ^ (crc>>15^uint16(key[i/8]>>(7-i%8)&1))*0x1021
-	}
-	return int(l.shards[crc%hashSlots])
+	return int(l.shards[rdb.Slot(key)])
 }
 
 // CheckSettled returns an error if keys may have left a primary of a cluster that has just been read. They could have gone to one that was
@@ -298,10 +287,11 @@ func (r *Redis) CheckSettled(conn redis.Conn, before Layout) error {
 	}
 	nodes, err := redis.String(conn.Do("cluster", "nodes"))
 	if err != nil {
-		return err
+		return fmt.Errorf("cannot tell whether slots of the Redis Cluster are moving: %w", err)
 	}
 	now, _, err := r.askCluster(conn)
-	if err == nil && (strings.Contains(nodes, "->-") || !now.Equal(before)) {
+	moving := strings.Contains(nodes, "->-") || strings.Contains(nodes, "-<-")
+	if err == nil && (moving || !now.Equal(before)) {
 		return errors.New("slots of the Redis Cluster are moving, so keys may have been missed: wait until that has ended")
 	}
 	return err
@@ -323,6 +313,19 @@ func Keyspaces(conn redis.Conn) (all []Keyspace, _ error) {
 		all = append(all, Keyspace{int(numberOf(m[1])), int(numberOf(m[2])), int(numberOf(m[3]))})
 	}
 	return all, err
+}
+
+// Databases is Keyspaces, and also works without the permission for INFO where there is only database 0. That is so in a Redis
+// Cluster, but a Valkey 9 Cluster can have several.
+func (r *Redis) Databases(conn redis.Conn) ([]Keyspace, error) {
+	spaces, err := Keyspaces(conn)
+	if r.Mode != "cluster" || !isRefusal(err) {
+		return spaces, err
+	}
+	if helloField(conn, "server") == "valkey" && versionOf(conn) >= version(9, 0) {
+		return nil, err
+	}
+	return []Keyspace{{Database: 0}}, nil
 }
 
 func numberOf(text string) int64 {

@@ -23,6 +23,8 @@ type store interface {
 	scan(ctx context.Context, yield func(keys []string) error) error
 	// spell returns the word for a key in commands.
 	spell(key string) string
+	// fit returns a command of dump.Commands in the form that the store needs, or nil if it needs none.
+	fit(words []string) []string
 	// run returns a reply for each command, as dump.Parse does. Those of one key run in their order.
 	run(context.Context, []command) ([]any, error)
 }
@@ -47,6 +49,10 @@ type redisStore struct {
 	// conns has an open connection to each primary, or none. selected has their databases.
 	conns    []Conn
 	selected []int
+	// oldest is the lowest version that a server has reported, or 0. Only an export asks.
+	oldest int
+	// unfit, unless it is nil, gets the keys that a scan finds and that have no place in a namespace. Otherwise they end the scan.
+	unfit func(number int, key string, why error) error
 }
 
 func (s *redisStore) open(ctx context.Context) (err error) {
@@ -94,10 +100,16 @@ func (r *Redis) stored(number int, key string) (string, error) {
 	}
 	if number >= database.Count {
 		return "", dump.Refusal(fmt.Sprintf("it is in database %d, and a namespace has 16: move that into a namespace of its own, with /%[1]d at the end of the address", number))
-	} else if number == 0 && key >= database.Begin && key < database.End {
+	}
+	return StoredKey(database.Number(number), key)
+}
+
+// StoredKey returns the key of a namespace with databases for a key of one of them. The error is a dump.Refusal.
+func StoredKey(number database.Number, key string) (string, error) {
+	if number == 0 && key >= database.Begin && key < database.End {
 		return "", dump.Refusal("keys that begin with __db@ and a digit stand for those of other databases: rename it")
 	}
-	return string(database.Number(number).Stored([]byte(key))), nil
+	return string(number.Stored([]byte(key))), nil
 }
 
 // has reports whether a key of a namespace belongs into the databases that are wanted.
@@ -112,23 +124,18 @@ func (s *redisStore) spell(key string) string {
 }
 
 func (s *redisStore) scan(ctx context.Context, yield func([]string) error) error {
-	return s.scanAll(ctx, yield, func(key string, why error) error { return fmt.Errorf("key %.100q: %w", key, why) })
-}
-
-// scanAll is scan with a function for the keys that have no place in a namespace.
-func (s *redisStore) scanAll(ctx context.Context, yield func([]string) error, unfit func(key string, why error) error) error {
 	if err := s.open(ctx); err != nil {
 		return err
 	}
 	for shard := range s.conns {
 		spaces, err := []Keyspace{{Database: max(s.Database, 0)}}, error(nil)
-		if s.Database == AllDatabases && s.Mode != "cluster" {
-			if spaces, err = Keyspaces(s.conns[shard]); err != nil {
+		if s.Database == AllDatabases {
+			if spaces, err = s.Databases(s.conns[shard]); err != nil {
 				err = fmt.Errorf("%s does not say which databases have keys: %w; name one, with /0 at the end of the address", s, err)
 			}
 		}
 		for i := 0; i < len(spaces) && err == nil; i++ {
-			err = s.scanDatabase(ctx, shard, spaces[i].Database, yield, unfit)
+			err = s.scanDatabase(ctx, shard, spaces[i].Database, yield)
 		}
 		if err == nil {
 			err = s.CheckSettled(s.conns[shard], s.layout)
@@ -140,7 +147,7 @@ func (s *redisStore) scanAll(ctx context.Context, yield func([]string) error, un
 	return nil
 }
 
-func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield func([]string) error, unfit func(string, error) error) error {
+func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield func([]string) error) error {
 	for cursor := ""; cursor != "0"; {
 		if err := cmp.Or(ctx.Err(), s.use(shard, number)); err != nil {
 			return err
@@ -151,8 +158,11 @@ func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield 
 			_, err = redis.Scan(replies, &cursor, &names)
 		}
 		for _, name := range names {
+			if s.layout.shardOf(name) != shard { // it is left from a move of its slot, and no client can read it
+				continue
+			}
 			if key, why := s.stored(number, name); why != nil {
-				err = cmp.Or(err, unfit(name, why))
+				err = cmp.Or(err, s.reportUnfit(number, name, why))
 			} else {
 				keys = append(keys, key)
 			}
@@ -165,6 +175,13 @@ func (s *redisStore) scanDatabase(ctx context.Context, shard, number int, yield 
 		}
 	}
 	return nil
+}
+
+func (s *redisStore) reportUnfit(number int, key string, why error) error {
+	if s.unfit == nil {
+		return permanent{fmt.Errorf("key %.100q: %w", key, why)}
+	}
+	return s.unfit(number, key, why)
 }
 
 // groups returns the indexes of commands by some property of their keys, each group in their order.
@@ -239,9 +256,9 @@ type Namespace struct {
 
 func (n Namespace) spell(key string) string { return key }
 
-// page returns the next records, without their values. The follower's own are left out.
-func (n Namespace) page(ctx context.Context, token []byte) ([]client.Record, []byte, error) {
-	page, next, err := n.Client.ScanPage(ctx, client.Range{KeysOnly: true}, token, client.Namespace(n.Name), client.R("quorum"))
+// page returns the next records with a prefix, without their values. The follower's own are left out.
+func (n Namespace) page(ctx context.Context, prefix, token []byte) ([]client.Record, []byte, error) {
+	page, next, err := n.Client.ScanPage(ctx, client.Range{Prefix: prefix, KeysOnly: true}, token, client.Namespace(n.Name), client.R("quorum"))
 	return slices.DeleteFunc(page, func(r client.Record) bool { return !isUsers(r.Key) }), next, err
 }
 
@@ -250,9 +267,9 @@ func isUsers(key []byte) bool {
 	return ok
 }
 
-func (n Namespace) records(ctx context.Context, yield func([]client.Record) error) error {
+func (n Namespace) records(ctx context.Context, prefix []byte, yield func([]client.Record) error) error {
 	for token, more := []byte(nil), true; more; more = len(token) > 0 {
-		page, next, err := n.page(ctx, token)
+		page, next, err := n.page(ctx, prefix, token)
 		if token = next; err == nil && len(page) > 0 {
 			err = yield(page)
 		}
@@ -264,7 +281,11 @@ func (n Namespace) records(ctx context.Context, yield func([]client.Record) erro
 }
 
 func (n Namespace) scan(ctx context.Context, yield func([]string) error) error {
-	return n.records(ctx, func(page []client.Record) error {
+	return n.scanPrefix(ctx, nil, yield)
+}
+
+func (n Namespace) scanPrefix(ctx context.Context, prefix []byte, yield func([]string) error) error {
+	return n.records(ctx, prefix, func(page []client.Record) error {
 		return yield(topology.Convert(page, func(r client.Record) string { return string(r.Key) }))
 	})
 }
@@ -321,7 +342,7 @@ func (n Namespace) get(ctx context.Context, commands []command, indexes []int, r
 	if errors.Is(err, client.ErrNotFound) {
 		answers, err = map[string]any{"type": "none"}, nil
 	} else if !v.ExpiresAt.IsZero() {
-		answers["pttl"] = max(time.Until(v.ExpiresAt).Milliseconds(), 0)
+		answers["pttl"] = max(v.ExpiresAt.UnixMilli()-time.Now().UnixMilli(), 0)
 	}
 	for _, i := range indexes {
 		replies[i] = answers[commands[i].words[0]]

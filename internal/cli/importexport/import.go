@@ -55,7 +55,8 @@ REDISCLI_AUTH. All types are copied, with their expiry, into a namespace with --
 read. Begin with --dry-run, which needs no cluster. An RDB file of Redis or Valkey works, too.
 
 With --follow, the namespace is kept equal to all databases, or to the one in the address. To
-switch, stop the writers and press Ctrl-C: the exit code is 0 if the namespace has all. After an
+switch, stop the writers and press Ctrl-C: the exit code is 0 if the namespace has all. With
+--partial, it is also 0 if something was left out, and the last message counts that. After an
 interruption, the same command continues.
 
 parquet: the columns key and value, or those of --key-column and --value-column. Without a column
@@ -135,14 +136,14 @@ func importFile(
 	}
 	defer c.Close()
 	im := &importer{
-		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags, fromRedis: fromRedis, namesKeys: fromRedis || in.snapshot != nil,
+		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags, fromRedis: fromRedis, namesKeys: in.keys != nil,
 		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
 		progress: terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
 		refusals: refusals{forPrograms: term.Format != terminal.OutputTable},
 	}
 	ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace))
-	if in.snapshot != nil {
-		in.snapshot.namespace, in.snapshot.databases = cmp.Or(f.Namespace, topology.DefaultNamespace), database.In(ns)
+	if in.keys != nil {
+		in.keys.namespace, in.keys.databases = cmp.Or(f.Namespace, topology.DefaultNamespace), database.In(ns)
 	}
 	im.usuallyExpire = ns == nil || ns.TTL > 0
 	if ns != nil && t.Formed() {
@@ -186,6 +187,9 @@ func (im *importer) conclude(ctx context.Context, term *terminal.Terminal, in *r
 	}
 	if note := im.total(); note != "" && !im.namesKeys {
 		term.Warn("%s", note)
+	}
+	if im.inexactExpiries.Load() {
+		term.Warn("records may expire slightly later than the input says, because nodes run an older version of Kvasir: for exact expiries, upgrade them and import again")
 	}
 	omissions := append(in.omissions, im.unfinished()...)
 	for _, omission := range omissions {
