@@ -28,7 +28,8 @@ cluster a reporting node (kvnode --role reporting). Copies that are not in sync 
 unless --max-staleness allows them to miss newer writes; see kvctl reporting status.
 
 A report includes the records that meet every condition, each given with its own --where:
-  'balance >= 100'       == != < <= > >= compare, as numbers if both sides are numbers
+  'balance >= 100'       == != < <= > >= compare numbers, also those that are stored as text
+  'day >= "2026"'        a literal in quotes is compared as text
   'name ~ ann'           ~ contains, ^= begins with
   'exists(address.city)' or missing(...)
 A field is @key, @value, @size (bytes), @written, @expires (times), or a path into values that are

@@ -7,9 +7,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// narrow moves the bounds as far as a condition on the key allows.
+// narrow moves the bounds as far as a condition on the key allows. Keys above or below a number form no range of bytes.
 func (q *Query) narrow(c condition) {
-	if q.fields[c.field].source != fromKey {
+	if !c.ofKey || c.kind == Number {
 		return
 	}
 	key := []byte(c.text)

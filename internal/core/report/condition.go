@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shopspring/decimal"
+	"github.com/tidwall/gjson"
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -32,6 +33,12 @@ type condition struct {
 	text       string // the literal
 	kind       Type   // of the literal: Null, Number or Text
 	number     number
+	ofKey      bool
+}
+
+// orders reports whether the comparison is <, <=, > or >=.
+func (c *condition) orders() bool {
+	return c.comparison == opLT || c.comparison == opLE || c.comparison == opGT || c.comparison == opGE
 }
 
 func (q *Query) compileCondition(in *kvv1.ReportCondition) (condition, error) {
@@ -40,6 +47,7 @@ func (q *Query) compileCondition(in *kvv1.ReportCondition) (condition, error) {
 		return condition{}, err
 	}
 	c := condition{field: at, comparison: in.GetComparison(), text: string(in.GetLiteral()), kind: Text}
+	c.ofKey = q.fields[at].source == fromKey
 	if err := c.compile(q.fields[at].source, in.GetQuoted()); err != nil {
 		return c, fmt.Errorf("on field %s: %w", in.GetField(), err)
 	}
@@ -77,6 +85,9 @@ func (c *condition) compilePresence(s source) error {
 
 func (c *condition) compileLiteral(s source, quoted bool) error {
 	n, isNumber := parseNumber(c.text)
+	if c.orders() {
+		n, isNumber = parseNumericText(c.text)
+	}
 	switch {
 	case s.isTime() && !isNumber:
 		var err error
@@ -87,9 +98,9 @@ func (c *condition) compileLiteral(s source, quoted bool) error {
 	case s == fromSize && !isNumber:
 		return fmt.Errorf("literal %s: want a number of bytes", parse.Quote(c.text))
 	case s.isNumber():
-	case s == fromKey || quoted:
+	case quoted, c.ofKey && !c.orders():
 		return nil
-	case c.text == "null":
+	case c.text == "null" && !c.ofKey:
 		if c.comparison != opEQ && c.comparison != opNE {
 			return fmt.Errorf("null is neither less nor greater than anything: want == or !=, or \"null\" for the text")
 		}
@@ -129,10 +140,21 @@ func (c *condition) holds(v *value) bool {
 		return (v.kind == c.kind) == (c.comparison == opEQ) && c.comparison <= opNE
 	case v.kind == JSON:
 		return (string(compact(v.raw)) == c.text) == (c.comparison == opEQ) && c.comparison <= opNE
-	case v.kind == Number && c.kind == Number:
+	case c.kind == Number && c.readsAsNumber(v):
 		return c.accepts(v.number.compare(c.number))
+	case c.kind == Number && c.orders() && !c.ofKey:
+		return false // by bytes, "n/a" would be above 1000 and an empty cell below it
 	}
 	return c.accepts(strings.Compare(v.text(), c.text))
+}
+
+// readsAsNumber reports whether the condition takes a value for a number. Codes such as "01234" and "+49" have an order
+// as numbers, but are not equal to 1234 and 49.
+func (c *condition) readsAsNumber(v *value) bool {
+	if !v.isNumeric() {
+		return false
+	}
+	return v.kind == Number || c.orders() || gjson.Valid(v.raw)
 }
 
 // accepts reports whether the condition holds if comparing its field with its literal gives order.

@@ -58,7 +58,7 @@ func (c *cell) add(m measure, v *value) (growth int) {
 		if v.kind != Null {
 			c.count++
 		}
-	case m.adds() && v.kind == Number:
+	case m.adds() && v.isNumeric():
 		c.count++
 		c.sum.add(v.number)
 	case !m.adds() && v.isMeasurable():

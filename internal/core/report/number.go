@@ -3,6 +3,7 @@ package report
 import (
 	"cmp"
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -34,6 +35,18 @@ func parseNumber(text string) (n number, ok bool) {
 		return number{}, false
 	}
 	if !gjson.Valid(text) || !isDigit(text[len(text)-1]) {
+		return number{}, false
+	}
+	return readNumber(text)
+}
+
+// numericText matches numbers as tables have them: also with a plus sign, leading zeros, or no digit on one side of the point.
+var numericText = regexp.MustCompile(`^[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$`)
+
+// parseNumericText reads a number that is stored as text, with or without spaces around it; ok is false for any other text.
+func parseNumericText(text string) (n number, ok bool) {
+	text = strings.TrimSpace(text)
+	if len(text) > maxNumberBytes || !numericText.MatchString(text) {
 		return number{}, false
 	}
 	return readNumber(text)

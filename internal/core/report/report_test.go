@@ -104,7 +104,7 @@ func TestConditions(t *testing.T) {
 		{"name != null", true},
 		{"zip == 01234", true},
 		{"zip == 1234", false},
-		{"ten > 9", false}, // text against a number: as text
+		{"ten > 9", true},
 		{"name == 'Ann Lee'", true},
 		{`name == "Ann Lee"`, true},
 		{"name ~ Lee", true},
@@ -122,7 +122,7 @@ func TestConditions(t *testing.T) {
 		{"tags ~ red", true},
 		{`\@type == person`, true},
 		{`a\.b == 1`, true},
-		{"huge > 5", false}, // beyond exact arithmetic, so text: 1e600 < 5
+		{"huge > 5", false}, // beyond exact arithmetic, so text
 		{"exists(gone)", true},
 		{"missing(gone)", false},
 		{"exists(address.city)", true},
@@ -377,7 +377,7 @@ func TestAggregates(t *testing.T) {
 		{
 			"values of groups", []string{"a"}, []string{"count"},
 			[]string{`{"a":1}`, `{"a":1.0}`, `{"a":"1"}`, `{"a":10}`, `{"a":9}`, `{"a":null}`, `{}`, `{"a":true}`, `{"a":false}`, `{"a":[1, 2]}`, `{"a":[1,2]}`, `x`},
-			[]string{"MISSING  | 2", "NULL  | 1", "BOOLEAN false | 1", "BOOLEAN true | 1", "NUMBER 1 | 2", "NUMBER 9 | 1", "NUMBER 10 | 1", "TEXT 1 | 1", "JSON [1,2] | 2"},
+			[]string{"MISSING  | 2", "NULL  | 1", "BOOLEAN false | 1", "BOOLEAN true | 1", "NUMBER 1 | 2", "TEXT 1 | 1", "NUMBER 9 | 1", "NUMBER 10 | 1", "JSON [1,2] | 2"},
 		},
 		{
 			"several fields", []string{"a", "b"}, []string{"count", "sum(c)"},

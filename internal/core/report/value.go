@@ -39,7 +39,18 @@ type value struct {
 	kind Type
 	// raw is the text as the record has it; empty for numbers that are not written in the record.
 	raw    string
-	number number // of a Number
+	number number // of a Number, or of a Text that is numeric
+	// examined is set once isNumeric has parsed a Text, and numeric if that text is a number.
+	examined, numeric bool
+}
+
+// isNumeric reports whether the value is a number, or a text that holds one. If so, v.number is that number.
+func (v *value) isNumeric() bool {
+	if v.kind == Text && !v.examined {
+		v.number, v.numeric = parseNumericText(v.raw)
+		v.examined = true
+	}
+	return v.kind == Number || v.numeric
 }
 
 func integer(n int64) value { return value{kind: Number, number: number{whole: n}} }
@@ -101,18 +112,33 @@ func compact(text string) []byte {
 	return b.Bytes()
 }
 
-// isMeasurable reports whether the value has a place in a minimum and a maximum.
-func (v *value) isMeasurable() bool { return v.kind == Number || v.kind == Text }
+// isMeasurable reports whether the value has a place in a minimum and a maximum. A blank text has none: an import
+// stores an empty cell like that, and it would be the maximum of a column of numbers.
+func (v *value) isMeasurable() bool {
+	return v.kind == Number || (v.kind == Text && strings.TrimSpace(v.raw) != "")
+}
 
-// compare orders values: by type, numbers by size, all else by bytes.
+// compare orders values: by type, numbers by size, all else by bytes. A numeric text sorts among the numbers. Ties such as
+// 1, "1" and "1.0" are broken by type and bytes, so that a minimum does not depend on the order of the records.
 func (v *value) compare(o *value) int {
-	switch {
-	case v.kind != o.kind:
-		return cmp.Compare(v.kind, o.kind)
-	case v.kind == Number:
-		return v.number.compare(o.number)
+	if order := cmp.Compare(v.sortType(), o.sortType()); order != 0 {
+		return order
+	}
+	if v.isNumeric() {
+		order := cmp.Or(v.number.compare(o.number), cmp.Compare(v.kind, o.kind))
+		if order != 0 || v.kind == Number {
+			return order
+		}
 	}
 	return strings.Compare(v.raw, o.raw)
+}
+
+// sortType returns the type among whose values the value sorts.
+func (v *value) sortType() Type {
+	if v.isNumeric() {
+		return Number
+	}
+	return v.kind
 }
 
 // kept returns the value in the form that equal values share, with no reference to the record.
@@ -123,7 +149,8 @@ func (v *value) kept() value {
 	case JSON:
 		return value{kind: JSON, raw: string(compact(v.raw))}
 	}
-	return value{kind: v.kind, raw: strings.Clone(v.raw)}
+	numeric := v.isNumeric()
+	return value{kind: v.kind, raw: strings.Clone(v.raw), number: v.number, examined: true, numeric: numeric}
 }
 
 // size returns how many bytes the text of a kept value takes.
