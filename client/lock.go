@@ -141,6 +141,9 @@ func (l *Lock) lastsFrom(began time.Time) {
 
 func (l *Lock) mayHaveEnded() bool { return !time.Now().Before(*l.ends.Load()) }
 
+// Deadline returns the earliest time at which the lock can expire, by the clock of this machine. Each renewal moves it.
+func (l *Lock) Deadline() time.Time { return *l.ends.Load() }
+
 // Token returns a number that is greater than those of all earlier holders of the lock. It stays the same while the lock is
 // held, and fits into a signed number of 64 bits.
 func (l *Lock) Token() uint64 { return l.version.Timestamp }
