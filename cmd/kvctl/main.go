@@ -14,9 +14,11 @@ import (
 	"github.com/kvasirdb/kvasir/cmd/internal/process"
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/sys/supervisor"
 )
 
 func main() {
+	supervisor.Main() // kvctl lock starts this program again to supervise its command
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends kvctl at once
 	os.Exit(run(ctx))

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"os/signal"
 	"strconv"
 	"syscall"
@@ -17,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/sys/supervisor"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -27,10 +27,14 @@ func Lock(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Use:   "lock KEY -- COMMAND...",
 		Short: "Run a command while holding a lock",
 		Long: `Waits until nobody else holds the lock KEY, and runs a command while it holds it. The exit code is
-that of the command. The lock is renewed until the command ends. If kvctl dies, the lock ends by
-itself after --ttl. If the lock is lost, because the cluster could not be reached for so long, the
-command gets SIGTERM, and 10 s later SIGKILL, and the exit code is 5. It is also 5 if the loss
-shows only when the command has ended.
+that of the command. The lock is renewed until the command and all processes that it has started
+have ended. kvctl passes SIGINT, SIGTERM and SIGHUP on to all of them.
+
+If kvctl is killed or the lock is lost, the processes get SIGTERM. They get SIGKILL 10 s later, or
+just before the lock expires if that is earlier. If the lock cannot be renewed, they get SIGTERM
+shortly before it expires (2.5 s with the default --ttl). After the loss of the lock, the exit code
+is 5, even if the loss shows only when the command has ended. If kvctl dies, the lock ends by itself
+after --ttl.
 
 The environment of the command has KVASIR_LOCK_TOKEN: a number that is greater for each later
 holder. Pass it on with what the lock protects, and refuse lower numbers there.
@@ -60,7 +64,7 @@ Locks need a namespace with --redis or --conditional: see kvctl namespace set.`,
 			if err != nil {
 				return err
 			}
-			return runLocked(term, lock, args[1:])
+			return runLocked(term, lock, ttl, args[1:])
 		},
 	}
 	f.AddNamespace(cmd)
@@ -91,52 +95,88 @@ func acquire(
 // shortWait is how long a busy cluster may take to answer. If a shorter wait ends without an answer, the one before it counts.
 const shortWait = time.Second
 
-// killGrace is how long a command may take to end after the lock was lost.
+// killGrace is the longest time that the processes of a command get between SIGTERM and SIGKILL.
 const killGrace = 10 * time.Second
 
-// runLocked runs a command, and releases the lock when it has ended.
-func runLocked(term *terminal.Terminal, lock *client.Lock, command []string) error {
-	run, end := context.WithCancel(context.Background()) // the lock is kept until the command has ended, whatever interrupts kvctl
-	defer end()
-	child := exec.Command(command[0], command[1:]...)
-	child.Stdin, child.Stdout, child.Stderr = term.Stdin, terminal.Unescaped(term.Stdout), terminal.Unescaped(term.Stderr)
-	child.Env = append(os.Environ(), "KVASIR_LOCK_TOKEN="+strconv.FormatUint(lock.Token(), 10))
+// runLocked runs a command, and releases the lock when all of its processes have ended.
+func runLocked(term *terminal.Terminal, lock *client.Lock, ttl time.Duration, args []string) error {
 	signals := make(chan os.Signal, 4)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer signal.Stop(signals)
-	if err := child.Start(); err != nil {
+	// The lease ends shortly before the lock, so that SIGKILL has taken effect when the next holder begins. SIGTERM comes after
+	// 5/6 of the time to live, which leaves time for the renewals that Keep tries after 1/3 and 2/3.
+	margin := ttl / 30
+	lease := func() time.Duration { return time.Until(lock.Deadline()) - margin }
+	command, err := supervisor.Start(supervisor.Config{
+		Args: args, Env: append(os.Environ(), "KVASIR_LOCK_TOKEN="+strconv.FormatUint(lock.Token(), 10)),
+		Stdin: term.Stdin, Stdout: terminal.Unescaped(term.Stdout), Stderr: terminal.Unescaped(term.Stderr),
+		Lease: lease(), Notice: min(ttl/6-margin, killGrace), Grace: killGrace,
+	})
+	if err != nil {
 		return errors.Join(fmt.Errorf("cannot run the command: %w", err), release(lock))
 	}
+	run, end := context.WithCancel(context.Background()) // the lock is kept until the command has ended, whatever interrupts kvctl
+	defer end()
+	var result supervisor.Result
 	ended, lost := make(chan error, 1), make(chan error, 1)
-	go func() { ended <- child.Wait() }()
+	go func() {
+		var err error
+		result, err = command.Wait(func() {
+			term.Sayf("waiting: the command has ended, but the lock is held until the processes that it started have ended too")
+		})
+		ended <- err
+	}()
 	go func() {
 		if err := lock.Keep(run); err != nil {
 			lost <- err
 		}
 	}()
+	extensions := time.NewTicker(margin)
+	defer extensions.Stop()
 	var lostBy error
 	for {
 		select {
+		case <-extensions.C:
+			command.Extend(lease())
 		case s := <-signals:
-			if s != syscall.SIGINT || !term.StdinIsTerminal { // a terminal sends it to the command, too
-				_ = child.Process.Signal(s) // it may have ended
+			if s == syscall.SIGINT && term.StdinIsTerminal { // a terminal sends it to the command, too
+				command.Interrupted()
+			} else {
+				command.Signal(s.(syscall.Signal))
 			}
 		case lostBy = <-lost:
-			_ = child.Process.Signal(syscall.SIGTERM)
-			time.AfterFunc(killGrace, func() { _ = child.Process.Kill() })
+			command.Terminate()
 		case err := <-ended:
-			if lostBy != nil {
+			end()
+			if lostBy != nil && err == nil {
 				return kverror.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost, so the command was ended: %s", lostBy)
 			}
-			end()
-			if late := release(lock); errors.Is(late, client.ErrConflict) { // kvctl was stopped, or somebody has deleted the key
-				return kverror.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost while the command ran: %s", late)
-			} else if late != nil {
-				term.Warn("%s", late)
-			}
-			return codeOf(err)
+			return finishLocked(term, lock, result, err)
 		}
 	}
+}
+
+// finishLocked releases the lock of a command that has ended, and returns the outcome of kvctl lock.
+func finishLocked(term *terminal.Terminal, lock *client.Lock, result supervisor.Result, err error) error {
+	switch {
+	case errors.Is(err, supervisor.ErrDied):
+		return fmt.Errorf("%w: processes of the command may still be running, so the lock is left to expire; find and end them", err)
+	case err != nil:
+		return errors.Join(fmt.Errorf("cannot run the command: %w", err), release(lock))
+	case result.Expired:
+		return kverror.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost, so the command was ended: the lock was not renewed in time")
+	}
+	late := release(lock)
+	if errors.Is(late, client.ErrConflict) { // somebody has deleted the key
+		return kverror.Errorf(codes.Aborted, "LOCK_LOST", "the lock was lost while the command ran: %s", late)
+	}
+	if late != nil {
+		term.Warn("%s", late)
+	}
+	if result.Code != 0 {
+		return terminal.ExitCodeError(result.Code)
+	}
+	return nil
 }
 
 // release ends the lock. If that fails, others have to wait until it ends by itself.
@@ -148,16 +188,4 @@ func release(lock *client.Lock) error {
 		return fmt.Errorf("the lock was not released, and ends by itself: %w", err)
 	}
 	return err
-}
-
-// codeOf returns the exit code of a command as that of kvctl. A command that a signal has ended counts as in a shell.
-func codeOf(err error) error {
-	var failed *exec.ExitError
-	if !errors.As(err, &failed) {
-		return err
-	}
-	if status, ok := failed.Sys().(syscall.WaitStatus); ok && status.Signaled() {
-		return terminal.ExitCodeError(128 + int(status.Signal()))
-	}
-	return terminal.ExitCodeError(failed.ExitCode())
 }
