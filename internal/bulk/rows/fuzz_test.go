@@ -27,6 +27,7 @@ func TestReadsBack(t *testing.T) {
 			rapid.StringMatching(`[ab"\r\n ,;#|=\t]{0,6}`),
 			rapid.StringMatching(`[0-9]{1,2}(,[0-9])?`),
 			rapid.SampledFrom([]string{`{"a":""}`, `"x, y"`, `""`, "sep=;", "# note", "```", "\ufeffx", "ключ", " v", `say "hi"`}),
+			rapid.StringMatching(`[-=+@'\x{2060}" 1]{0,4}`),
 			rapid.String(),
 		)
 		format := rapid.SampledFrom([]rows.Format{rows.CSV, rows.TSV, rows.JSONL}).Draw(rt, "format")

@@ -137,6 +137,7 @@ func (s Style) FindNumbers(a Asked, c Columns, maxRowBytes int) (*Numbers, error
 		columns[i].isPoint, columns[i].isComma = c.Uses(i), c.Uses(i)
 	}
 	err := a.readAgain(s.LinesBefore, s.Dialect, maxRowBytes, func(row *cells) {
+		row.unmark()
 		for i := range min(row.len(), len(columns)) {
 			columns[i].add(row.at(i), s.LinesBefore+row.line)
 		}

@@ -2,9 +2,9 @@ package rows
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/tidwall/gjson"
 )
@@ -142,13 +142,21 @@ func (s *Spreadsheet) objectCells(value []byte) (cells [][]byte, err error) {
 }
 
 // HeaderRow returns the row with the names of the columns.
-func (s *Spreadsheet) HeaderRow() string {
-	d, out := Dialect{Separator: ',', Quotes: true}, []byte{}
-	for i, name := range s.Names {
+func (s *Spreadsheet) HeaderRow() string { return s.rowOfNames(s.Names) }
+
+func (s *Spreadsheet) rowOfNames(header Header) string {
+	d := Dialect{Separator: cmp.Or(s.Separator, ','), Quotes: s.Format == CSV}
+	var names [][]byte
+	for _, name := range header {
+		names = append(names, []byte(name))
+	}
+	s.mark(names)
+	var out []byte
+	for i, name := range names {
 		if i > 0 {
-			out = append(out, ',')
+			out = append(out, d.Separator)
 		}
-		out = d.appendCell(out, []byte(name), strings.TrimSpace(name) != name)
+		out = d.appendCell(out, name, len(bytes.TrimSpace(name)) != len(name))
 	}
 	return string(out)
 }

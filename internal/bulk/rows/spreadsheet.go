@@ -24,6 +24,10 @@ type Spreadsheet struct {
 	Names Header
 	// Expires adds a last column with the time at which a record expires.
 	Expires bool
+	// Verbatim writes cells that a spreadsheet would run as formulas without textMark.
+	Verbatim bool
+	// Marked counts the records that were written with textMark.
+	Marked int64
 	// open is set if the last row of TSV ends with a cell that begins with a quote and does not end with one.
 	open bool
 	// escaped is set if a row of TSV could be taken for a line of kvctl scan with escapes.
@@ -67,10 +71,14 @@ func (s *Spreadsheet) Append(dst []byte, rec Record) ([]byte, error) {
 		return dst, fmt.Errorf("the value has %d columns, too few to make the key column %d", len(values), s.KeyColumn)
 	}
 	row, d := slices.Insert(values, s.KeyColumn-1, rec.Key), Dialect{Separator: '\t'}
+	marked := s.mark(row)
 	if s.Format == CSV {
 		d = Dialect{Separator: cmp.Or(s.Separator, ','), Quotes: true}
 	} else if !s.admitTSV(row) {
 		return dst, errNotTSV
+	}
+	if marked {
+		s.Marked++
 	}
 	for i, cell := range row {
 		if i > 0 {

@@ -107,6 +107,7 @@ func (t *Table) record(c *cells) (rec Record, err error) {
 	if t.style.Guessed && t.columns.Names == nil && c.escaped() {
 		return rec, errors.New(escapedCell)
 	}
+	c.unmark()
 	n := c.len()
 	for t.style.Width > 0 && n > t.style.Width && len(c.at(n-1)) == 0 {
 		n--
@@ -283,6 +284,7 @@ func readHeader(row string, d Dialect) (Header, error) {
 }
 
 func (c *cells) header() Header {
+	c.unmark()
 	var out Header
 	for i := range c.len() {
 		out = append(out, string(c.at(i)))

@@ -37,6 +37,8 @@ type exportFlags struct {
 	header string
 	// spread writes a value that is itself a row as its columns, expires adds a column.
 	spread, expires bool
+	// verbatim leaves formulas as they are.
+	verbatim bool
 	// dropExpiries is set by --expires=false.
 	dropExpiries bool
 	// parquet is set for that format, text if it has columns of text.
@@ -66,6 +68,10 @@ csv has two columns, the key and the value, in quotes if necessary. With --value
 several columns, is written as its columns. tsv has the key, and the value unchanged. Records that
 the format cannot represent are reported, and the exit code is 1; jsonl and parquet can represent
 all values, and jsonl also the collections of Redis.
+
+In csv and tsv, a cell that begins with =, +, - or @ and is no negative number gets an apostrophe
+and an invisible character (U+2060) in front, so that spreadsheets do not run it as a formula. kvctl
+import removes both. For other programs, such as a database, --verbatim leaves them out.
 
 --header is a header row to write first, because kvctl import does not store it. --key-column can
 then name one of its columns. Values that are JSON objects are written as the columns that have the
@@ -121,7 +127,8 @@ Ctrl-C. Each change copies its whole key.`,
 		"tsv, csv, jsonl or parquet (default: the columns that were imported, as csv, or as tsv if tabs separated them)")
 	l.StringVar(&from, "from", "nodes", "nodes, which answer with quorum reads, or reporting")
 	l.StringVar(&f.keyColumn, "key-column", "1", keyColumnWords)
-	l.StringVar(&f.header, "header", "", "header row of tsv or csv to write first, unchanged")
+	l.StringVar(&f.header, "header", "", "header row of tsv or csv to write first")
+	l.BoolVar(&f.verbatim, "verbatim", false, "with csv and tsv: do not mark cells as text that a spreadsheet would run as formulas")
 	l.StringVar(&valueAs, "value-as", "", "with csv: text writes the value as one column, row as the columns that it contains "+
 		"(default: depends on --header and --key-column)")
 	l.BoolVar(&f.expires, "expires", false, "with csv: add a column with the time at which each record expires; false: csv and tsv may leave it out")
@@ -135,7 +142,7 @@ Ctrl-C. Each change copies its whole key.`,
 }
 
 // forRows are the flags that have no meaning for an export into a Redis.
-var forRows = strings.Fields("format from key-column header value-as expires text prefix max-staleness r read-repair")
+var forRows = strings.Fields("format from key-column header value-as expires verbatim text prefix max-staleness r read-repair")
 
 // complete reads the flags that are words, and refuses flags that contradict each other.
 func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string) error {
@@ -151,6 +158,8 @@ func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string)
 		return terminal.Usagef("--max-staleness needs --from reporting")
 	case f.parquet && (changed("header") || changed("key-column")):
 		return terminal.Usagef("--header and --key-column cannot be combined with --format parquet")
+	case f.verbatim && (f.parquet || format == "jsonl"):
+		return terminal.Usagef("--verbatim needs --format csv or tsv")
 	case !f.parquet && f.text:
 		return terminal.Usagef("--text needs --format parquet")
 	case format != "csv" && format != "" && (valueAs != "" || f.expires):
@@ -194,7 +203,7 @@ func exportTo(term *terminal.Terminal, cmd *cobra.Command, f *exportFlags) (dest
 	case f.format == rows.JSONL && changed("key-column"):
 		term.Warn("--key-column has no effect with jsonl, whose rows name their key")
 	}
-	out := &rowsFile{flags: f, w: w, table: rows.Spreadsheet{Format: f.format, Spread: f.spread, Expires: f.expires}}
+	out := &rowsFile{flags: f, w: w, table: rows.Spreadsheet{Format: f.format, Spread: f.spread, Expires: f.expires, Verbatim: f.verbatim}}
 	if f.format == rows.JSONL {
 		return out, nil
 	}
@@ -204,8 +213,9 @@ func exportTo(term *terminal.Terminal, cmd *cobra.Command, f *exportFlags) (dest
 		if names, out.table.Separator, err = rows.ReadHeader(f.header, f.format); err != nil {
 			return nil, terminal.Usagef("--header: %w", err)
 		}
-		w.WriteString(strings.TrimSuffix(f.header, "\r")) // $(head -1 FILE) keeps it
-		w.WriteByte('\n')                                 // a failure is returned when it ends
+		header := strings.TrimSuffix(f.header, "\r") // $(head -1 FILE) keeps it
+		w.WriteString(out.table.MarkHeader(header, names))
+		w.WriteByte('\n') // a failure is returned when it ends
 	}
 	column := 1 // without the flag it is the first one, even if another one has the name 1
 	if changed("key-column") {
@@ -298,6 +308,10 @@ func (r *rowsFile) remark() string {
 	}
 	if r.flags.columns && r.table.Format == rows.CSV && r.table.Tabs {
 		remarks = append(remarks, "commas separate the columns, where the values have tabs: --format jsonl keeps the records as they are")
+	}
+	if r.table.Marked > 0 && !r.table.Verbatim {
+		remarks = append(remarks, "cells that a spreadsheet would run as formulas are marked as text in "+display.Plural(r.table.Marked, "row")+": "+
+			"kvctl import removes the marks, and --verbatim leaves them out for other programs")
 	}
 	if r.table.NeedsQuotesOff() {
 		remarks = append(remarks, "some values have quotes that an import could misread: "+

@@ -60,7 +60,7 @@ func (r *rowsFile) decide(first []client.Record) {
 		return
 	}
 	shape := rows.ShapeOf(values)
-	shape.Expires = r.table.Expires
+	shape.Expires, shape.Verbatim = r.table.Expires, r.table.Verbatim
 	r.table = shape
 	if len(shape.Names) == 0 {
 		return
