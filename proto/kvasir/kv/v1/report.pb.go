@@ -102,7 +102,7 @@ const (
 	// The number of records. With a field: of those in which the field exists and is not null.
 	ReportMeasure_FUNCTION_COUNT ReportMeasure_Function = 1
 	ReportMeasure_FUNCTION_SUM   ReportMeasure_Function = 2
-	// Of numbers and text. Every number is below every text.
+	// Of numbers and text. Text that is a number counts as that, and is below all other text.
 	ReportMeasure_FUNCTION_MIN ReportMeasure_Function = 3
 	ReportMeasure_FUNCTION_MAX ReportMeasure_Function = 4
 	// The sum divided by the count, rounded half away from zero to 16 decimal places, or to as many
@@ -601,8 +601,9 @@ func (*ReportQuery_Rows) isReportQuery_What() {}
 
 func (*ReportQuery_Aggregate) isReportQuery_What() {}
 
-// ReportCondition compares a field with a literal: as numbers if both are numbers, otherwise as
-// text. A missing field meets only MISSING. null is equal only to null. null, arrays and objects
+// ReportCondition compares a field with a literal: as numbers if the literal is a number, also if
+// the field has it as a string, and otherwise as text. A field that is no number is neither less nor
+// greater than a number. A missing field meets only MISSING. null is equal only to null. null, arrays and objects
 // are neither less nor greater than anything.
 type ReportCondition struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
