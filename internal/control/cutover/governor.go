@@ -25,8 +25,9 @@ const (
 	relaxInterval = 10 * time.Second
 	relaxFactor   = 1.25
 	unusedShare   = 0.25
-	// leastHalvedRate is so low that it cannot be why a switch runs out of time. The cause is then long commands, which need a longer hold.
-	leastHalvedRate = 50
+	// The rate stays above leastRate, and above leastShare of the most that the copier has done. A copier that is slow at such a rate has
+	// another cause, such as long commands, which need a longer hold.
+	leastRate, leastShare = 50, 1.0 / 8
 	// maxHistory is an hour of samples.
 	maxHistory = 3600
 )
@@ -49,6 +50,8 @@ type governor struct {
 	// rate is 0 while there is no limit, and changedAt is when it was set.
 	rate      float64
 	changedAt time.Time
+	// best is the most writes a second that the copier has applied in two windows in a row.
+	best float64
 	// history has the latest samples, oldest first.
 	history []copierSample
 	// from begins the window that is being measured.
@@ -84,6 +87,7 @@ func (g *governor) judge(s copierSample) {
 	}
 	// Both windows have to call for a change: one of them may have met a pause of the feed, or a step in the rate of writes.
 	least, most := min(now.writesPerSecond, before.writesPerSecond), max(now.writesPerSecond, before.writesPerSecond)
+	g.best = max(g.best, least)
 	slow := max(now.speed, before.speed) < leastSpeed
 	switch {
 	case g.rate == 0:
@@ -103,7 +107,7 @@ func (g *governor) halve(now time.Time) {
 	if g.rate > 0 {
 		present = min(present, g.rate)
 	}
-	if present/2 >= leastHalvedRate {
+	if present/2 >= leastRate {
 		g.set(now, present/2)
 	}
 }
@@ -118,7 +122,9 @@ func (g *governor) relax(now time.Time) {
 	}
 }
 
-func (g *governor) set(now time.Time, rate float64) { g.rate, g.changedAt = max(rate, 1), now }
+func (g *governor) set(now time.Time, rate float64) {
+	g.rate, g.changedAt = max(rate, leastRate, g.best*leastShare), now
+}
 
 func (g *governor) presentRate(now time.Time) float64 {
 	return g.rateBetween(now.Add(-relaxInterval/2), now)

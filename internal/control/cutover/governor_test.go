@@ -95,7 +95,7 @@ func TestFailedSwitchesDoNotStarveWriters(t *testing.T) {
 		g.observe(s)
 		g.halve(s.at)
 	}
-	if g.rate < leastHalvedRate || g.rate > 2*leastHalvedRate*relaxFactor { // the rate may just have been relaxed
+	if g.rate < leastRate || g.rate > 2*leastRate*relaxFactor { // the rate may just have been relaxed
 		t.Errorf("writes are limited to %.0f", g.rate)
 	}
 }

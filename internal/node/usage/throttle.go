@@ -2,6 +2,7 @@ package usage
 
 import (
 	"math"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -9,17 +10,27 @@ import (
 // Throttle spaces the writes of a namespace whose copier does not keep up. Its rate is a lease, so it ends by itself when the leader of the
 // orchestrators stops renewing it. The zero value delays nothing. It is safe for concurrent use.
 //
-// Small writes wait only for each other, and large ones for all writes. Otherwise a few pipelines would use the rate up for many seconds
-// ahead, and every single put would run out of time behind them.
+// Writes stand in line, and the line moves at the present rate. So a new rate also holds for the writes that wait, unlike with a Bucket.
+// Small writes wait only for each other, and large ones for all writes. Otherwise a few pipelines would fill the line for many seconds,
+// and every single put would run out of time behind them.
 type Throttle struct {
-	lease atomic.Pointer[throttleLease]
-	// The buckets count microseconds, so that their debts outlast a change of the rate.
-	small, all Bucket
+	// isSet spares the writes of other namespaces the mutex.
+	isSet atomic.Bool
+	mu    struct {
+		sync.Mutex
+		rate           float64
+		until, movedAt time.Time
+		small, all     line
+	}
 }
 
-type throttleLease struct {
-	rate  uint64
-	until time.Time
+// line counts the costs of the writes that have joined it, and up to which of them it has moved.
+type line struct{ joined, served float64 }
+
+// Turn is the place of a write in a line. The zero value has come.
+type Turn struct {
+	line  *line
+	place float64
 }
 
 // Forever is the patience of a write that waits as long as it has to.
@@ -30,35 +41,71 @@ const smallCost = 16
 
 // Set sets the rate a second for a time. A rate of 0 ends the throttle.
 func (t *Throttle) Set(rate uint64, lasts time.Duration) {
-	if rate == 0 {
-		t.lease.Store(nil)
-		return
-	}
-	t.lease.Store(&throttleLease{rate: rate, until: time.Now().Add(lasts)})
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.move()
+	t.mu.rate, t.mu.until = float64(rate), time.Now().Add(lasts)
+	t.isSet.Store(rate > 0)
 }
 
-// Rate returns the rate that is in force, or 0.
-func (t *Throttle) Rate() uint64 {
-	if lease := t.lease.Load(); lease != nil && time.Now().Before(lease.until) {
-		return lease.rate
+// IsSet reports whether writes may have to wait.
+func (t *Throttle) IsSet() bool { return t.isSet.Load() }
+
+// move lets the lines advance to the present.
+// REQUIRES: t.mu is held.
+func (t *Throttle) move() {
+	now := time.Now()
+	if now.After(t.mu.until) {
+		t.mu.rate = 0
+		t.isSet.Store(false)
 	}
-	return 0
+	for _, l := range [...]*line{&t.mu.small, &t.mu.all} {
+		if t.mu.rate == 0 {
+			l.served = l.joined
+		} else {
+			l.served = min(l.served+t.mu.rate*now.Sub(t.mu.movedAt).Seconds(), l.joined+t.mu.rate*burst.Seconds())
+		}
+	}
+	t.mu.movedAt = now
 }
 
-// Reserve returns how long a write has to wait, and takes its cost unless that is longer than its patience.
-func (t *Throttle) Reserve(cost int64, patience time.Duration) (wait time.Duration, ok bool) {
-	const microsPerSecond = 1_000_000
-	rate, now := t.Rate(), time.Now()
-	if rate == 0 {
-		return 0, true
+// Join puts a write in line, unless it would have to wait for longer than its patience.
+func (t *Throttle) Join(cost int64, patience time.Duration) (_ Turn, ok bool) {
+	if !t.isSet.Load() {
+		return Turn{}, true
 	}
-	micros := cost * microsPerSecond / int64(rate)
-	if cost > smallCost {
-		return t.all.Reserve(now, microsPerSecond, micros, patience)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.move()
+	turn := Turn{&t.mu.all, t.mu.all.joined}
+	if cost <= smallCost {
+		turn = Turn{&t.mu.small, t.mu.small.joined}
 	}
-	wait, ok = t.small.Reserve(now, microsPerSecond, micros, patience)
-	if ok {
-		t.all.Reserve(now, microsPerSecond, micros, Forever)
+	if t.left(turn) > patience {
+		return Turn{}, false
 	}
-	return wait, ok
+	t.mu.all.joined += float64(cost)
+	if cost <= smallCost {
+		t.mu.small.joined += float64(cost)
+	}
+	return turn, true
+}
+
+// Left returns how long a write has to wait at the present rate.
+func (t *Throttle) Left(turn Turn) time.Duration {
+	if turn.line == nil {
+		return 0
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.move()
+	return t.left(turn)
+}
+
+// REQUIRES: t.mu is held.
+func (t *Throttle) left(turn Turn) time.Duration {
+	if t.mu.rate == 0 || turn.place <= turn.line.served {
+		return 0
+	}
+	return time.Duration((turn.place - turn.line.served) / t.mu.rate * float64(time.Second))
 }
