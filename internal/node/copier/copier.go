@@ -130,7 +130,8 @@ type copier struct {
 	log   *redoLog
 	pages *pageMover
 	pace  pace
-	// began is the watermark from which this term reads the feed.
+	// began is later than all clocks of the source when this term began. The watermark would not do: a new feed lacks the writes of the
+	// seconds between that and its own beginning.
 	began uint64
 	// aheadMs is the most by which the source's clock was seen to be ahead.
 	aheadMs int64

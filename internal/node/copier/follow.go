@@ -152,7 +152,7 @@ func (c *copier) follow(ctx context.Context) error {
 			return err
 		}
 	}
-	c.began = c.at.GetWatermark()
+	c.began = first.Now + uint64(hlc.At(clockMargin.Milliseconds()))
 	group, ctx := errgroup.WithContext(ctx)
 	steps, token := make(chan *step, 3), c.at.GetToken()
 	group.Go(func() error { return c.watch(ctx, token, steps) })
@@ -209,7 +209,7 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 	w := s.watermark
 	if w == nil {
 		if c.route == nil { // watermarks are rare in a backlog, and the governor of a conversion has to see its speed soon
-			c.reached(time.Duration(max(c.Clock.Now()-hlc.Timestamp(s.last).Millis(), 1)) * time.Millisecond)
+			c.reached(c.ageOf(s.last))
 		}
 		return nil
 	}
@@ -222,11 +222,20 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 		}
 	}
 	c.stall(w.Stalled)
-	c.reached(max(hlc.Timestamp(w.Now).Time().Sub(hlc.Timestamp(w.Timestamp).Time()), 1) + time.Since(s.arrived))
+	if c.route == nil { // the watermark may have waited in the stream for long
+		c.reached(c.ageOf(w.Timestamp))
+	} else {
+		c.reached(max(hlc.Timestamp(w.Now).Time().Sub(hlc.Timestamp(w.Timestamp).Time()), 1) + time.Since(s.arrived))
+	}
 	if logs {
 		return c.log.replay(ctx)
 	}
 	return nil
+}
+
+// ageOf returns the age of a timestamp of this cluster, which is never 0.
+func (c *copier) ageOf(timestamp uint64) time.Duration {
+	return time.Duration(max(c.Clock.Now()-hlc.Timestamp(timestamp).Millis(), 1)) * time.Millisecond
 }
 
 func (c *copier) scanning() bool { return c.at.GetHorizon() == 0 }
