@@ -262,10 +262,8 @@ func (c *copier) scanPage(ctx context.Context) error {
 		page, next, err = c.from.ScanPage(ctx, client.Range{}, c.at.GetScanToken(), options...)
 		return err
 	})
-	records, size := topology.Convert(page, copiedOfRecord), 0
-	for _, r := range records {
-		size += len(r.Key) + len(r.Value)
-	}
+	records := topology.Convert(page, copiedOfRecord)
+	size := bytesOf(records)
 	// A scan that copied and paced new records, too, would never reach the end of keys that are appended faster than that (rule 23).
 	old := slices.DeleteFunc(slices.Clone(records), c.followsBeginning)
 	if !c.Topology().FilledByJoins(c.target) {
@@ -284,12 +282,15 @@ func (c *copier) scanPage(ctx context.Context) error {
 		at.ScanToken, at.Records, at.Bytes = next, at.Records+uint64(len(page)), at.Bytes+uint64(size)
 	})
 	c.reached(0)
-	if 2*len(old) >= len(page) {
-		c.pace.note(began, size, c.BytesPerSecond, c.Reads())
-	} else {
-		c.pace.next = time.Now()
-	}
+	c.pace.note(began, bytesOf(records), c.BytesPerSecond, c.Reads(), 2*len(old) >= len(page))
 	return nil
+}
+
+func bytesOf(records []*copied) (size int) {
+	for _, r := range records {
+		size += len(r.Key) + len(r.Value)
+	}
+	return size
 }
 
 // followsBeginning reports whether a record was written after this term has begun, so that the feed has it.

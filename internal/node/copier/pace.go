@@ -28,13 +28,14 @@ const (
 	fewReads = 16
 )
 
-// note notes a page.
-func (p *pace) note(began time.Time, size, bytesPerSecond int, reads uint64) {
+// note notes a page, of which size bytes were copied. Unless mayRest is set, only bytesPerSecond delays the next one.
+func (p *pace) note(began time.Time, size, bytesPerSecond int, reads uint64, mayRest bool) {
 	if p.written || reads-p.reads > fewReads && p.reads != 0 {
 		p.busyAt = time.Now()
 	}
 	p.next, p.written, p.reads = began.Add(time.Duration(size)*time.Second/time.Duration(bytesPerSecond)), false, reads
-	if rested := time.Now().Add(min(restFactor*time.Since(began), maxRest)); time.Since(p.busyAt) < maxRest && rested.After(p.next) {
+	rested := time.Now().Add(min(restFactor*time.Since(began), maxRest))
+	if mayRest && time.Since(p.busyAt) < maxRest && rested.After(p.next) {
 		p.next = rested
 	}
 }

@@ -141,40 +141,50 @@ func TestAConversionIsRefusedForQuorumsWithPlaces(t *testing.T) {
 // The source takes a pipeline in one round, and the target needs a round for each key.
 func TestAConversionEndsUnderALoadThatOutrunsTheCopier(t *testing.T) {
 	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
-		const keys = 512
+		const clients, keys, keySets = 4, 512, 16
 		c.do("namespace set default --redis")
 		c.Net.SetLatency(func(from, to string) (base, jitter time.Duration) { return 60 * time.Millisecond, 0 })
-		conn, last := c.Redis("node1"), 0
-		defer conn.Close()
-		stop := keepDoing(0, func(i int) {
-			if c.topology().Namespace("default").Partition.String() != "none" {
-				time.Sleep(time.Second)
-				return
-			}
-			var pipeline []byte
-			for key := range keys {
-				pipeline = append(pipeline, resp.Encode("SET", fmt.Sprint(i%4, "/", key), fmt.Sprint(i))...)
-			}
-			if err := conn.Send(pipeline); err != nil {
-				t.Error(err)
-			}
-			for range keys {
-				if reply, err := conn.Receive(); reply != "+OK\r\n" {
-					t.Errorf("a write during the conversion: %q, %v", reply, err)
+		c.do("namespace set default --partition tag --force --wait=false")
+		keyOf := func(client, i, key int) string { return fmt.Sprint(client, "/", i%keySets, "/", key) }
+		var last [clients]int
+		var stops []func()
+		for client := range clients {
+			conn := c.Redis("node1")
+			defer conn.Close()
+			stop := keepDoing(0, func(i int) {
+				if c.topology().Namespace("default").Partition.String() != "none" {
+					time.Sleep(time.Second)
 					return
 				}
-			}
-			last = i
-		})
-		defer stop()
-		c.do("namespace set default --partition tag --observe 1s --wait=false")
+				var pipeline []byte
+				for key := range keys {
+					pipeline = append(pipeline, resp.Encode("SET", keyOf(client, i, key), fmt.Sprint(i))...)
+				}
+				if err := conn.Send(pipeline); err != nil {
+					t.Error(err)
+				}
+				for range keys {
+					if reply, err := conn.Receive(); reply != "+OK\r\n" {
+						t.Errorf("a write during the conversion: %q, %v", reply, err)
+						return
+					}
+				}
+				last[client] = i
+			})
+			defer stop()
+			stops = append(stops, stop)
+		}
 		c.eventually("operation show "+c.lastOperation(), "each node writes at most")
 		c.awaitOperation()
-		stop()
+		for _, stop := range stops {
+			stop()
+		}
 		stored := c.records()
-		for key := range keys {
-			if got := stored[fmt.Sprint(last%4, "/", key)].Value; string(got) != fmt.Sprint(last) {
-				t.Fatalf("key %d has %q, and %d was acknowledged", key, got, last)
+		for client, i := range last {
+			for key := range keys {
+				if got := stored[keyOf(client, i, key)].Value; string(got) != fmt.Sprint(i) {
+					t.Fatalf("key %s has %q, and %d was acknowledged", keyOf(client, i, key), got, i)
+				}
 			}
 		}
 	})
