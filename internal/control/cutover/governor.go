@@ -38,6 +38,8 @@ type copierSample struct {
 	// lag is the age of the last change that the copier has applied. stalled is set if the copier knows a reason why it waits.
 	lag     time.Duration
 	stalled bool
+	// scanned is set once the scan has ended. Attempts to switch follow, which a rising rate would make fail.
+	scanned bool
 	// written is how much the busiest node has written since the last sample.
 	written float64
 }
@@ -69,7 +71,7 @@ func (g *governor) observe(s copierSample) {
 	switch {
 	case s.lag <= toleratedLag:
 		g.from, g.last = s, nil
-		g.relax(s.at)
+		g.relax(s)
 	case s.stalled || g.from.at.IsZero():
 		g.from, g.last = s, nil
 	case s.at.Sub(g.from.at) >= window && s.position().Sub(g.from.position()) > leastProgress:
@@ -112,13 +114,13 @@ func (g *governor) halve(now time.Time) {
 	}
 }
 
-func (g *governor) relax(now time.Time) {
+func (g *governor) relax(s copierSample) {
 	switch {
-	case g.rate == 0 || now.Sub(g.changedAt) < relaxInterval:
-	case g.presentRate(now) < g.rate*unusedShare:
+	case g.rate == 0 || s.at.Sub(g.changedAt) < relaxInterval:
+	case g.presentRate(s.at) < g.rate*unusedShare:
 		g.rate = 0
-	default:
-		g.set(now, g.rate*relaxFactor)
+	case !s.scanned:
+		g.set(s.at, g.rate*relaxFactor)
 	}
 }
 

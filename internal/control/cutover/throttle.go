@@ -23,7 +23,9 @@ func (c *copier) throttle(behind <-chan struct{}) {
 	for !mutant.On("writes-outrun-the-copier") {
 		written := c.sendRate(conns, uint64(g.rate), counts)
 		known := c.known()
-		g.observe(copierSample{at: time.Now(), lag: known.lag(), stalled: known.copier.GetStalled() != "", written: written})
+		g.observe(copierSample{
+			at: time.Now(), lag: known.lag(), stalled: known.copier.GetStalled() != "", scanned: known.copier.GetCheckpoint().GetHorizon() != 0, written: written,
+		})
 		select {
 		case <-behind:
 			g.halve(time.Now())
