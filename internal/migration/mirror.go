@@ -120,7 +120,7 @@ func (m *mirror) catchUp(ctx context.Context) (err error) {
 // omit leaves something out, and counts it.
 func (m *mirror) omit(one omission) error { return m.leaveOut(&m.result.LeftOut, one) }
 
-// pass compares all keys, and copies those that differ. It meets each key that is left out, so it counts those anew.
+// pass compares all keys, and copies those that differ. It meets each key that is left out, so it counts those again.
 func (m *mirror) pass(ctx context.Context) (err error) {
 	m.result.Keys, m.result.Extra, m.result.LeftOut = 0, 0, LeftOut{}
 	m.result.Outside, err = walk(ctx, m.redis, m.from, m.to, func(keys []string) error {

@@ -108,7 +108,7 @@ func (s *spool) Read(into []byte) (int, error) {
 }
 
 // arrivalBefore returns when the last byte has come that was read, not counting some that the reader has only buffered. Redis 6 sends
-// expiries as times to live, which must not begin anew when a follower that is behind applies them.
+// expiries as times to live, which must not begin again when a follower that is behind applies them.
 // REQUIRES: there is such a byte, and it is not before that of the last call.
 func (s *spool) arrivalBefore(buffered int) time.Time {
 	s.mu.Lock()

@@ -59,7 +59,8 @@ func (c *Coordinator) Copy(ctx context.Context, namespace uint32, term uint64, r
 		}
 		entries := map[uint32][]*replicav1.Entry{}
 		for _, rec := range records {
-			if rec.ExpiresAt = c.cfg.Clock.FromClients(rec.ExpiresAt); ns.Conditional {
+			rec.ExpiresAt = c.cfg.Clock.FromClients(rec.ExpiresAt)
+			if ns.Conditional {
 				rec.Ledger = &record.Ledger{Written: record.Version{Time: rec.Version.Time, Incarnation: rec.Version.Incarnation}} // see restored
 				if ns.HasHeads() || mutant.On("join-skips-expiries") {
 					rec.Version = rec.Ledger.Written
