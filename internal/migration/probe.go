@@ -150,7 +150,8 @@ func (p *progress) advance(shards []position) {
 		applied.offsets = append(applied.offsets, at.Offset)
 	}
 	for ; len(p.ahead) > 0 && applied.covers(p.ahead[0].offsets); p.ahead = p.ahead[1:] {
-		if p.reached = p.ahead[0]; !p.quiet.covers(p.written) {
+		p.reached = p.ahead[0]
+		if !p.quiet.covers(p.written) {
 			p.quiet = p.reached
 		}
 	}

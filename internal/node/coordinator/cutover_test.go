@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -140,7 +141,9 @@ func TestALateWriteGetsNoFurtherRound(t *testing.T) {
 		c.ways[[2]uint64{2, 1}] = down
 		go func() {
 			limits := coordinator.Limits{StartBy: time.Now().Add(500 * time.Millisecond)}
-			_, err := wait(t.Context(), limits, &kvv1.PutRequest{Key: []byte("k"), Value: []byte("late")}, n.coord.Coordinator.Put)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // beyond any backoff
+			defer cancel()
+			_, err := wait(ctx, limits, &kvv1.PutRequest{Key: []byte("k"), Value: []byte("late")}, n.coord.Coordinator.Put)
 			ended <- err
 		}()
 		time.Sleep(time.Second)
