@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"strings"
@@ -162,7 +163,10 @@ func flipByte(t *testing.T, disk vfs.FS, name string, at int64) {
 		t.Fatal(err)
 	}
 	b := make([]byte, 1)
-	if _, err := f.ReadAt(b, at); err != nil {
+	if _, err := f.ReadAt(b, at); err == io.EOF {
+		f.Close()
+		return // a compaction has only just created it
+	} else if err != nil {
 		t.Fatal(err)
 	}
 	b[0] ^= 1

@@ -20,6 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -182,15 +183,22 @@ func TestAuditRotation(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	l.Register(reg)
 	const callers, each = 8, 2000
-	var wg sync.WaitGroup
-	for c := range callers {
-		wg.Go(func() {
-			for i := range each {
-				l.Note(changed(c*each + i))
-			}
+	const atOnce = 250 // the log drops lines if too many wait for the disk
+	for done := 0; done < each; done += atOnce {
+		var wg sync.WaitGroup
+		for c := range callers {
+			wg.Go(func() {
+				for i := range atOnce {
+					l.Note(changed(c*each + done + i))
+				}
+			})
+		}
+		wg.Wait()
+		await.Until(t, "the lines are written", func() bool {
+			families, _ := reg.Gather() // checked below
+			return families[0].GetMetric()[0].GetCounter().GetValue() == float64(callers*(done+atOnce))
 		})
 	}
-	wg.Wait()
 	l.Close()
 	seen := map[any]bool{}
 	for _, line := range linesIn(t, dir) {
