@@ -26,7 +26,8 @@ func TestSnapshotsBecomeRare(t *testing.T) {
 			t.Errorf("a follower that can continue waits %s", pause)
 		}
 		time.Sleep(calmTime)
-		if _ = take(nil); p.pause(true) > 0 {
+		_ = take(nil)
+		if p.pause(true) > 0 {
 			t.Error("it still pauses after a calm time")
 		}
 		for i := 1; i <= maxFailedSnapshots; i++ {

@@ -85,7 +85,8 @@ func FuzzCommands(f *testing.F) {
 			if rewrite(strings.ToLower(string(args[0])), args).withGroups != nil { // that needs a cluster
 				return
 			}
-			if _, _ = follower.translate(t.Context(), 0, args); size > len(stream) {
+			_, _ = follower.translate(t.Context(), 0, args)
+			if size > len(stream) {
 				t.Errorf("%d bytes of %d", size, len(stream))
 			}
 		}
