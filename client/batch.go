@@ -16,17 +16,24 @@ type batch struct {
 	results   []Result
 	maybeDone []bool // by index: an attempt may have written the operation
 	pending   []int
-	// attempts identify the operations if the namespace may be conditional. epoch is that of all attempts.
-	attempts []*attempt
-	epoch    uint64
+	attempts  *Attempts
 }
 
-func newBatch(ops []Operation, conditional bool, epoch uint64) *batch {
-	b := &batch{results: make([]Result, len(ops)), maybeDone: make([]bool, len(ops)), attempts: make([]*attempt, len(ops)), epoch: epoch}
-	for i, op := range ops {
-		if conditional || op.If != nil {
-			b.attempts[i] = newAttempt(epoch)
+// newBatch continues the attempts of earlier calls, if there were any.
+func newBatch(ops []Operation, conditional bool, epoch uint64, earlier *Attempts) *batch {
+	if len(earlier.named) != len(ops) {
+		*earlier = Attempts{named: make([]*attempt, len(ops)), epoch: epoch}
+		for i, op := range ops {
+			if conditional || op.If != nil {
+				earlier.named[i] = newAttempt(epoch)
+			}
 		}
+	}
+	if earlier.answered {
+		earlier.repeatAll()
+	}
+	b := &batch{results: make([]Result, len(ops)), maybeDone: make([]bool, len(ops)), attempts: earlier}
+	for i, op := range ops {
 		if !op.ExpiresAt.IsZero() && !op.Delete { // as in Put, for nodes that ignore the point in time
 			op.TTL = min(max(time.Until(op.ExpiresAt), time.Millisecond), record.MaxTTL)
 		}
@@ -78,7 +85,7 @@ func (op Operation) check() *Error {
 func (b *batch) message(token uint64) (ops []*kvv1.BatchOperation) {
 	for _, i := range b.pending {
 		op := b.wire[i]
-		if at := b.attempts[i]; at != nil { // what was sent must not change
+		if at := b.attempts.named[i]; at != nil { // what was sent must not change
 			op = &kvv1.BatchOperation{
 				Key: op.Key, Value: op.Value, Delete: op.Delete, TtlMs: op.TtlMs, ExpiresAtMs: op.ExpiresAtMs, Condition: op.Condition, Attempt: at.proto(token),
 			}
@@ -91,7 +98,7 @@ func (b *batch) message(token uint64) (ops []*kvv1.BatchOperation) {
 // unsure notes that the last message may have written its operations.
 func (b *batch) unsure() {
 	for _, i := range b.pending {
-		if at := b.attempts[i]; at != nil {
+		if at := b.attempts.named[i]; at != nil {
 			at.again = true
 		}
 	}
@@ -115,6 +122,7 @@ func (b *batch) bytes() (n int) {
 // answered notes the results of a round, and leaves in pending the operations that are to be sent again. While windowOpen is set, these
 // include the ones for which too few replicas were alive.
 func (b *batch) answered(a answered, retry, windowOpen bool) {
+	b.attempts.answered, b.attempts.tries.fixed = true, true
 	var again []int
 	for j, r := range a.reply.GetBatch().GetResults() {
 		i := b.pending[j]
@@ -123,9 +131,12 @@ func (b *batch) answered(a answered, retry, windowOpen bool) {
 		if e == nil {
 			continue
 		}
-		req := request{retry: retry, writes: true, attempt: b.attempts[i]}
+		req := request{retry: retry, writes: true, attempt: b.attempts.named[i]}
 		m := req.classify(e)
 		b.maybeDone[i] = b.maybeDone[i] || a.maybeDone || m.maybeDone
+		if m.maybeDone {
+			b.attempts.tries.unsure()
+		}
 		b.results[i].Err = publicError(e, "", b.maybeDone[i] && m.next != failDefinitively)
 		if m.next != failDefinitively {
 			req.attempt.failed(e, b.maybeDone[i])

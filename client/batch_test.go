@@ -36,7 +36,7 @@ func TestBatchRounds(t *testing.T) {
 		"refused, a lost second round":   {[]func(*batch){round(false, refused), failed(refused, true)}, true},
 		"refused, a lost attempt, again": {[]func(*batch){round(false, refused), round(true, refused), round(false, refused)}, true},
 	} {
-		b := newBatch([]Operation{{Key: []byte("k")}}, false, 0)
+		b := newBatch([]Operation{{Key: []byte("k")}}, false, 0, &Attempts{})
 		for _, r := range tc.rounds {
 			r(b)
 		}

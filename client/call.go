@@ -47,6 +47,8 @@ type request struct {
 	replica string
 	// attempt identifies a write of a conditional namespace, and is nil for all others.
 	attempt *attempt
+	// tries is set for the writes that plain namespaces support.
+	tries *tries
 	// program is set for commands of Redis, which run in a round although they have no attempt.
 	program bool
 	// transaction says that keys refuse the identifier for ever after CONTENDED, so that the request has to begin again.
@@ -84,11 +86,12 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 		return c.doWithinNode(ctx, req)
 	}
 	c.budget.deposit()
-	var past failures
+	past := failures{maybeDone: req.tries != nil && req.tries.again}
 	pause, window := minBackoff, retryWindow{length: c.cfg.retryWindow}
 	for now := time.Now(); ; now = time.Now() {
 		next, transient := retryAfterBackoff, false
 		for address := range c.inOrder(req, now) {
+			c.awaitClocks(ctx, req)
 			a, err := c.try(ctx, req, &address)
 			if err == nil {
 				a.maybeDone = past.maybeDone
@@ -232,6 +235,9 @@ type failures struct {
 
 func (f *failures) add(req request, e *kverror.Error, address string, m retryDecision) {
 	f.maybeDone = f.maybeDone || m.maybeDone
+	if m.maybeDone {
+		req.tries.unsure()
+	}
 	if f.maybeDone && req.unsure != nil {
 		req.unsure()
 	}
@@ -310,13 +316,17 @@ func (r *request) resent(e *kverror.Error) int {
 	return r.bytes
 }
 
-// message returns the message for an attempt.
-func (c *Client) message(req request) *kvv1.SessionCall {
-	epoch := c.view.Load().topology.Epoch
+// message returns the message for an attempt. wall reads the clock of the node that gets it.
+func (c *Client) message(req request, wall func() int64) *kvv1.SessionCall {
+	t, token := c.view.Load().topology, c.lastTimestamp.Load()
+	if req.tries != nil {
+		req.tries.begin(token, t.Settings.TimeAhead.Before(wall()))
+	}
+	epoch := t.Epoch
 	if req.attempt != nil {
 		epoch = req.attempt.epoch
 	}
-	return req.make(epoch, c.lastTimestamp.Load())
+	return req.make(epoch, token)
 }
 
 // send sends a request to one address and waits for the reply.
@@ -326,7 +336,7 @@ func (c *Client) send(ctx context.Context, req request, address string) (answere
 		return answered{}, err
 	}
 	began, class, ahead := time.Now(), l.measured(req.class), l.Pending()
-	call, collector := c.message(req), c.collectorOf(ctx)
+	call, collector := c.message(req, l.wall), c.collectorOf(ctx)
 	call.WantsTimes = collector != nil
 	reply, err := l.Do(ctx, call)
 	took := time.Since(began)

@@ -367,11 +367,13 @@ func (c *Client) link(address string) (*link, error) {
 	}
 	l := c.known(address)
 	if l == nil {
-		l = &link{turn: rand.Uint32(), Link: rpc.NewLink(rpc.LinkConfig{
+		l = &link{turn: rand.Uint32()}
+		l.Link = rpc.NewLink(rpc.LinkConfig{
 			Transport: c.transport, Address: address, Peer: "node", WallClock: c.cfg.wall,
 			PingInterval: 500 * time.Millisecond, StallAfter: time.Second, StartWithin: rpc.StartWithin, Greeted: c.greeted,
 			Proxied: !slices.ContainsFunc(c.view.Load().topology.Nodes, func(n topology.Node) bool { return n.Address == address }),
-		}, rpc.KV)}
+			Clock:   func(wallMillis int64) { l.clock.Store(&nodeClock{wallMillis, time.Now()}) },
+		}, rpc.KV)
 		c.links.Store(address, l)
 	}
 	return l, nil

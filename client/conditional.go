@@ -154,7 +154,7 @@ func (c *Client) change(ctx context.Context, method string, can optionSet, key [
 		at = newAttempt(c.view.Load().topology.Epoch)
 	}
 	return c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: size, attempt: at, startBy: cc.startBy,
+		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: size, attempt: at, tries: &cc.tries, startBy: cc.startBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall { return message(cc, at, key, epoch, token) },
 	})
 }

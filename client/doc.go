@@ -41,13 +41,10 @@
 // # Retries
 //
 // A Client sends a request again when the first attempt certainly had no effect. If the attempt may
-// have had an effect, it sends the request again only if that does no harm. This holds for reads, and
-// also for puts, deletes, batches and changes of a TTL, because they say what a key is to hold and not
-// how to change it. In conditional namespaces the cluster recognizes a repeated write, and executes it
-// once.
+// have had an effect, the write still takes effect only once. In conditional namespaces the cluster
+// recognizes a repeated write. In plain ones it reads the key first, and does not replace what
+// somebody else has written meanwhile: the error is then ErrOutcomeUnknown.
 //
-// A repeated put can be written twice, with two versions. If another client writes the key in
-// between, that value is visible for a moment and then replaced. The option [WithoutRetries]
-// prevents this. Retries use exponential backoff with jitter, and a retry budget keeps them from flooding a
+// Retries use exponential backoff with jitter, and a retry budget keeps them from flooding a
 // cluster in trouble. A slow get is hedged: the client also sends it to a second node.
 package client

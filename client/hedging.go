@@ -99,7 +99,7 @@ func (h *hedgedCall) start(c *Client, req request, address string, deadline time
 		return err
 	}
 	h.began, h.class, h.ahead = time.Now(), h.link.measured(req.class), h.link.Pending()
-	h.id, err = h.link.Start(c.message(req), deadline, h.done)
+	h.id, err = h.link.Start(c.message(req, h.link.wall), deadline, h.done)
 	h.running = err == nil
 	return err
 }

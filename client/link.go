@@ -22,6 +22,8 @@ type link struct {
 	busyAt atomic.Int64
 	// run is the number of the last run of calls that went to this address.
 	run atomic.Uint64
+	// clock is nil until the node has greeted.
+	clock atomic.Pointer[nodeClock]
 }
 
 // tried reports whether the first attempt to connect has succeeded or failed.

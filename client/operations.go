@@ -86,11 +86,12 @@ func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption)
 		return Receipt{}, err
 	}
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: len(value), attempt: at, startBy: cc.startBy,
+		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: len(value), attempt: at, tries: &cc.tries, startBy: cc.startBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{
 				Namespace: cc.namespace, Key: key, Value: value, WriteQuorum: cc.w, TtlMs: ttlMillis(cc.ttl),
 				Token: token, Epoch: epoch, Trace: cc.trace, Condition: cc.condition, Attempt: at.proto(token), ExpiresAtMs: expiresAtMillis(cc.expiresAt),
+				Since: cc.tries.since, Again: cc.tries.again,
 			}}}
 		},
 	})
@@ -104,7 +105,7 @@ func (c *Client) Delete(ctx context.Context, key []byte, opts ...CallOption) (Re
 	a, err := c.change(ctx, "Delete", ofWrites, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Delete{Delete: &kvv1.DeleteRequest{
 			Namespace: cc.namespace, Key: key, WriteQuorum: cc.w, Token: token, Epoch: epoch, Trace: cc.trace,
-			Condition: cc.condition, Attempt: at.proto(token),
+			Condition: cc.condition, Attempt: at.proto(token), Since: cc.tries.since, Again: cc.tries.again,
 		}}}
 	})
 	return receiptFromProto(a.reply.GetDelete().GetReceipt(), a.address), err
@@ -122,7 +123,7 @@ func (c *Client) SetTTL(ctx context.Context, key []byte, ttl time.Duration, opts
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_SetTtl{SetTtl: &kvv1.SetTTLRequest{
 			Namespace: cc.namespace, Key: key, TtlMs: ttlMillis(cc.ttl), WriteQuorum: cc.w, ReadQuorum: cc.r,
 			MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Condition: cc.condition, Attempt: at.proto(token),
-			ExpiresAtMs: expiresAtMillis(cc.expiresAt),
+			ExpiresAtMs: expiresAtMillis(cc.expiresAt), Since: cc.tries.since, Again: cc.tries.again,
 		}}}
 	})
 	if e, ok := errors.AsType[*Error](err); ok && e.Reason == kverror.ReasonKeyNotFound {
@@ -178,7 +179,7 @@ func valueFromProto(g *kvv1.GetResponse, address string) (Value, error) {
 
 // Batch puts and deletes several keys, which must all differ. Unlike with Commit, each operation has a result of
 // its own, in the same order, and readers may see some operations before others. The error is only for a batch
-// that was refused as a whole. Batch uses the options W, Namespace and WithoutRetries.
+// that was refused as a whole. Batch uses the options W, Namespace, OneBatch and WithoutRetries.
 func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption) ([]Result, error) {
 	cc, err := c.config("Batch", ofWrites, opts)
 	if err != nil {
@@ -206,7 +207,7 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 		}
 	}
 	conditional, epoch := c.mayBeConditional(cc)
-	b := newBatch(ops, conditional, epoch)
+	b := newBatch(ops, conditional, epoch, cmp.Or(cc.attempts, &Attempts{}))
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
 	window := retryWindow{length: c.cfg.retryWindow}
@@ -214,9 +215,9 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 	// puts.
 	for round := 1; ; round++ {
 		a, err := c.do(ctx, request{
-			key: b.firstKey(), namespace: cc.namespace, retry: !cc.noRetries, writes: true, bytes: b.bytes(), unsure: b.unsure,
+			key: b.firstKey(), namespace: cc.namespace, retry: !cc.noRetries, writes: true, bytes: b.bytes(), tries: &b.attempts.tries, unsure: b.unsure,
 			make: func(_, token uint64) *kvv1.SessionCall {
-				r := &kvv1.BatchRequest{Namespace: cc.namespace, WriteQuorum: cc.w, Token: token, Epoch: b.epoch}
+				r := &kvv1.BatchRequest{Namespace: cc.namespace, WriteQuorum: cc.w, Token: token, Epoch: b.attempts.epoch, Since: b.attempts.tries.since, Again: b.attempts.tries.again}
 				r.Operations = b.message(token)
 				return &kvv1.SessionCall{Request: &kvv1.SessionCall_Batch{Batch: r}}
 			},

@@ -108,6 +108,8 @@ type callConfig struct {
 	first      time.Time
 	age        uint64 // see CommitRequest.age
 	startBy    time.Time
+	tries      tries
+	attempts   *Attempts
 	pinned     uint32 // see CommitRequest.namespace_id
 	watch      watchConfig
 	err        error

@@ -25,6 +25,11 @@ func WithinNode(node rpc.OwnNode) Option { return func(c *config) { c.own = node
 // asked. So the user of the port, who repeats the write elsewhere after that time, is not overtaken by this attempt.
 func BeginWithinNode(by time.Time) CallOption { return func(c *callConfig) { c.startBy = by } }
 
+// RepeatWithinNode is for Kvasir's own ports. It gives a write the fields since and again of the port's user: see PutRequest.
+func RepeatWithinNode(since uint64, again bool) CallOption {
+	return func(c *callConfig) { c.tries = tries{since: since, again: again, fixed: true} }
+}
+
 // PinWithinNode is for Kvasir's own ports. A transaction fails with the reason NAMESPACE_CHANGED once the name of its namespace belongs to
 // a namespace with another identifier.
 func PinWithinNode(namespaceID uint32) CallOption {
@@ -76,7 +81,7 @@ func (c *Client) prefersOwn(v *view, req *request) bool {
 // sendDirect has the own node serve a request.
 func (c *Client) sendDirect(ctx context.Context, req request) (answered, error) {
 	replies := make(chan *kvv1.SessionReply, 1)
-	call := c.message(req)
+	call := c.message(req, c.cfg.own.Wall)
 	if !req.startBy.IsZero() {
 		call.StartByMs = uint64(max(1, req.startBy.Sub(c.cfg.own.Started).Milliseconds()))
 	}

@@ -22,7 +22,7 @@ import (
 func TestWithinNode(t *testing.T) {
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		asked := 0
-		own := rpc.OwnNode{Address: w.Endpoints()[0], Serve: func(_ context.Context, _ *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
+		own := rpc.OwnNode{Address: w.Endpoints()[0], Wall: wallClock, Serve: func(_ context.Context, _ *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 			asked++
 			reply(&kvv1.SessionReply{Error: kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
 		}}
@@ -46,7 +46,7 @@ func TestWithinNode(t *testing.T) {
 func TestBeginWithinNode(t *testing.T) {
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		var limits []uint64
-		own := rpc.OwnNode{Address: w.Endpoints()[0], Started: time.Now(), Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
+		own := rpc.OwnNode{Address: w.Endpoints()[0], Wall: wallClock, Started: time.Now(), Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 			limits = append(limits, call.GetStartByMs())
 			reply(&kvv1.SessionReply{Error: kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
 		}}
@@ -69,7 +69,7 @@ func TestBeginWithinNode(t *testing.T) {
 // Of several keys, the caller gets those that the own node has read in time.
 func TestGetWithinNode(t *testing.T) {
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
-		own := rpc.OwnNode{Address: w.Endpoints()[0], Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
+		own := rpc.OwnNode{Address: w.Endpoints()[0], Wall: wallClock, Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 			switch key := call.GetGet().GetKey(); string(key) {
 			case "late":
 			case "failed":
@@ -89,3 +89,5 @@ func TestGetWithinNode(t *testing.T) {
 		}
 	})
 }
+
+func wallClock() int64 { return time.Now().UnixMilli() }

@@ -6,6 +6,7 @@ import java.net.http.*;
 import java.time.*;
 import java.util.*;
 import java.util.concurrent.*;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.*;
 import java.util.stream.Collectors;
 import javax.net.ssl.*;
@@ -112,6 +113,8 @@ public final class Kvasir {
     private long renewed = now() - 1000; // when http was last replaced; connector guards it
     private volatile int current;
     private volatile Clock clock;
+    // Later than the versions of this client's writes.
+    private final AtomicLong timestamp = new AtomicLong();
 
     public Kvasir(List<String> endpoints, String namespace) { this(endpoints, namespace, Duration.ofSeconds(10), null, null); }
     /** The token and tls may be null. */
@@ -436,6 +439,9 @@ public final class Kvasir {
                     long cluster = known.cluster + began - known.heard;
                     id = id != null ? id : cluster + "." + UUID.randomUUID();
                     request.setHeader("Kvasir-Start-By", Long.toString(cluster + window));
+                    // A repeat says since when the key must not have changed, so that it does not undo a later write.
+                    if (quiet != null) request.setHeader("Kvasir-Again", "true");
+                    else request.setHeader("Kvasir-Since", Long.toString(Math.max(timestamp.get(), cluster << 16)));
                 }
                 if (writes) request.setHeader("Idempotency-Key", id.isEmpty() ? "empty" : id);
                 long limit = Math.max(10, Math.min(window + 1500, end - began));
@@ -461,7 +467,8 @@ public final class Kvasir {
                 id = null;
             }
             long pause = Math.max(attempts % count != 0 ? 0 : 50 + (long) (200 * Math.random()), quiet == null ? 0 : quiet - now());
-            if (!error.mayPass() || now() + pause >= end || !slept(pause)) {
+            if (error.reason.equals("CLOCK_SKEW")) timestamp.set(0); // it may be from a clock that was wrong
+            if (!error.mayPass() || error.details.containsKey("final") || now() + pause >= end || !slept(pause)) {
                 if (quiet == null && identified && error.mayPass()) quiet = now(); // an earlier call may have had the identifier
                 boolean cutShort = error.reason.equals("NOT_REACHABLE") && now() + 10 >= end; // by the deadline, which must not hide the cause
                 var cause = cutShort && previous != null ? previous : error;
@@ -495,6 +502,7 @@ public final class Kvasir {
             var reply = sent.get(Math.max(10, limit), TimeUnit.MILLISECONDS);
             var heard = reply.headers().firstValueAsLong("Kvasir-Clock");
             heard.ifPresent(cluster -> clock = new Clock(cluster, now()));
+            timestamp.accumulateAndGet(reply.headers().firstValueAsLong("Kvasir-Timestamp").orElse(0), Math::max);
             if (reply.statusCode() != 200 || heard.isEmpty()) throw failure(reply.statusCode(), heard.isPresent(), reply.body());
             return parse.apply(reply);
         } catch (ExecutionException | TimeoutException e) {

@@ -98,6 +98,8 @@ const ERRORS = {
 const failure = (/** @type {any} */ doc, /** @type {number} */ status) => new (ERRORS[status] || KvasirError)(doc, status);
 const mayPass = (/** @type {KvasirError} */ e) => [0, 429, 502, 503, 504].includes(e.status);
 
+const later = (/** @type {bigint} */ a, /** @type {bigint} */ b) => (a > b ? a : b);
+
 /** @param {typeof KvasirError} Kind @param {KvasirError} e @param {string} message */
 function reworded(Kind, e, message) {
   return Object.assign(new Kind({ reason: e.reason, message, details: e.details }, e.status), { present: e.present });
@@ -416,6 +418,7 @@ class Cluster {
     this.current = 0;
     /** The clock of the cluster, and performance.now() when it was heard. */
     this.clock = { cluster: 0, heard: -Infinity };
+    this.timestamp = 0n; // later than the versions of this client's writes
     /** @type {Map<string, number>} Until when an aborted write of a key may still begin. */
     this.abandoned = new Map();
   }
@@ -452,6 +455,9 @@ class Cluster {
             const now = Math.floor(this.clock.cluster + began - this.clock.heard);
             if (!headers.has("Idempotency-Key")) headers.set("Idempotency-Key", `${now}.${random()}${random()}`);
             headers.set("Kvasir-Start-By", String(now + Math.floor(window)));
+            // A repeat says since when the key must not have changed, so that it does not undo a later write.
+            if (quiet) headers.set("Kvasir-Again", "true");
+            else headers.set("Kvasir-Since", String(later(this.timestamp, BigInt(now) << 16n)));
           }
           const target = this.target(operation, { ...query, timeout: ttlOf(limit()) });
           return await this.exchange(at, target, { method, headers, body, signal }, limit(), end, parse);
@@ -473,7 +479,8 @@ class Cluster {
         }
         const pause = Math.max(attempts % count ? 0 : 50 + 200 * Math.random(), quiet - performance.now());
         if ([409, 412].includes(error.status)) quiet = 0; // that holds for all attempts
-        if (!mayPass(error) || performance.now() + pause >= end) {
+        if (error.reason === "CLOCK_SKEW") this.timestamp = 0n; // it may be from a clock that was wrong
+        if (!mayPass(error) || error.details.final || performance.now() + pause >= end) {
           const cutShort = error.reason === "NOT_REACHABLE" && performance.now() + 10 >= end; // by the deadline, which must not hide the cause
           await sleep(quiet - performance.now(), signal);
           throw cutShort && previous ? previous : error;
@@ -567,6 +574,7 @@ class Cluster {
       const { status, headers } = await reply.open(this.fetch, this.endpoints[at] + target, request);
       const clock = headers.get("Kvasir-Clock");
       if (clock) this.clock = { cluster: Number(clock), heard: performance.now() };
+      this.timestamp = later(this.timestamp, BigInt(headers.get("Kvasir-Timestamp") || 0));
       const text = await reply.text();
       try {
         if (status === 200 && clock) return parse(text, headers);

@@ -653,6 +653,7 @@ class _Cluster:
         self._pools: dict[tuple[int, asyncio.AbstractEventLoop | None], list[list[_Connection]]] = {}
         self._current = 0
         self._clock: tuple[float, float] | None = None  # that of the cluster, and time.monotonic() when it was heard
+        self._timestamp = 0  # later than the versions of this client's writes
         self._abandoned: dict[bytes, float] = {}  # until when a cancelled write of a key may still begin
 
     def __getstate__(self) -> dict[str, Any]:
@@ -663,7 +664,8 @@ class _Cluster:
 
     async def call(self, request: _Request, parse: Callable[[_Headers, bytes], _T]) -> _T:
         """Repeats a request. A write has an identifier, by which a conditional namespace carries it out once. In others it has
-        a time by which it must begin, and the next attempt waits for that time, so that a late attempt never wins."""
+        a time by which it must begin, and the next attempt waits for that time, so that a late attempt never wins. That attempt
+        says since when the key must not have changed, so that it does not undo a later write."""
         writes, key = request.body is not None and request.operation != "getall", request.query.get("key", b"")
         if writes and key in self._abandoned:
             await self.connection.sleep(self._abandoned.get(key, 0) - time.monotonic())
@@ -685,6 +687,10 @@ class _Cluster:
                     now = self._clock[0] + began - self._clock[1]
                     headers.setdefault("Idempotency-Key", f"{int(now * 1000)}.{secrets.token_hex(16)}")
                     headers["Kvasir-Start-By"] = str(int((now + window) * 1000))
+                    if unsure:
+                        headers["Kvasir-Again"] = "true"
+                    else:
+                        headers["Kvasir-Since"] = str(max(self._timestamp, int(now * 1000) << 16))
                 target = self._target(operation, {**request.query, "timeout": _ttl(limit)})
                 return await self._exchange(at, conn, method, target, headers, request.body, parse)
             except Error as e:
@@ -707,7 +713,9 @@ class _Cluster:
                     raise error
                 unsure = False
                 del headers["Idempotency-Key"]
-            if not _may_pass(error) or time.monotonic() + pause >= end:
+            if error.reason == "CLOCK_SKEW":  # the timestamp may be from a clock that was wrong
+                self._timestamp = 0
+            if not _may_pass(error) or error.details.get("final") or time.monotonic() + pause >= end:
                 cut_short = error.reason == "NOT_REACHABLE" and time.monotonic() + 0.01 >= end  # by the deadline, which must not hide the cause
                 cause = previous if cut_short and previous else error
                 if not (unsure or identified and _may_pass(error)) or error.status in (409, 412):  # an earlier call may have had the identifier
@@ -800,6 +808,7 @@ class _Cluster:
             data = await conn.read()
             if clock := head["Kvasir-Clock"]:
                 self._clock = (int(clock) / 1000, heard)
+                self._timestamp = max(self._timestamp, int(head["Kvasir-Timestamp"] or 0))
             if status != 200 or not clock:
                 error = _error_of(status, head, data)
                 keep = error.reason != "NOT_KVASIR"

@@ -55,6 +55,8 @@ paths:
         - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
+        - $ref: "#/components/parameters/since"
+        - $ref: "#/components/parameters/again"
       requestBody: {$ref: "#/components/requestBodies/Value"}
       responses: &putResponses
         "200": {$ref: "#/components/responses/Receipt"}
@@ -85,6 +87,8 @@ paths:
         - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
+        - $ref: "#/components/parameters/since"
+        - $ref: "#/components/parameters/again"
       responses: &deleteResponses
         "200": {$ref: "#/components/responses/Receipt"}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -161,6 +165,8 @@ paths:
         - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
+        - $ref: "#/components/parameters/since"
+        - $ref: "#/components/parameters/again"
       responses:
         "200": {$ref: "#/components/responses/Receipt"}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -392,6 +398,8 @@ components:
       description: A UUID of version 7, or MILLISECONDS.RANDOM; the same in all attempts. A conditional namespace then carries the write out once.
     idempotencyKey: {name: Idempotency-Key, in: header, schema: {type: string, maxLength: 64}, description: Another name of Kvasir-Request-Id.}
     startBy: {name: Kvasir-Start-By, in: header, schema: {type: integer, format: int64}, description: "After this time by Kvasir-Clock, the write does not begin."}
+    since: {name: Kvasir-Since, in: header, schema: {type: integer, format: int64}, description: "The same in all attempts of a write to a plain namespace: Kvasir-Clock before the first one, times 65536, or the header Kvasir-Timestamp of an earlier reply if that is greater."}
+    again: {name: Kvasir-Again, in: header, schema: {type: boolean}, description: "An earlier attempt may have taken effect. If the key has got another value after Kvasir-Since, nothing is written, and the status is 504."}
   headers:
     ETag: {schema: {type: string}, description: The version in quotes.}
   requestBodies:

@@ -100,7 +100,7 @@ func (n *Node) startGateways() {
 	if g.httpListener != nil {
 		serve(httpkv.New(httpkv.Config{
 			Client: g.client.Load, Service: kvService{Coordinator: n.coordinator, node: n}, Topology: n.fence.Topology, Ready: n.ready,
-			Wall: n.clock.Wall, CheckClock: n.clock.CheckOffset, Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
+			Wall: n.clock.Wall, Timestamp: n.clock.Last, CheckClock: n.clock.CheckOffset, Guard: n.guard, Transport: n.transport, Hosts: append([]string{n.cfg.Advertise}, n.cfg.HTTPHosts...),
 			Logger: n.cfg.Logger, Metrics: n.registry, Grace: n.cfg.DrainTimeout, SlowLog: n.slowLog,
 		}).Serve, g.httpListener)
 	}
@@ -116,7 +116,7 @@ func (n *Node) connectGateways(ctx context.Context) {
 	var options []client.Option
 	if n.cfg.role() == topology.Data {
 		serve := kvService{Coordinator: n.coordinator, node: n}.serveLocal
-		options = append(options, client.WithinNode(rpc.OwnNode{Incarnation: n.id.Incarnation, Address: n.cfg.Advertise, Started: n.started, Serve: serve}))
+		options = append(options, client.WithinNode(rpc.OwnNode{Incarnation: n.id.Incarnation, Address: n.cfg.Advertise, Started: n.started, Wall: n.clock.Wall, Serve: serve}))
 	}
 	for {
 		c, err := n.newClient(ctx, options...)

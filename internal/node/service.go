@@ -86,7 +86,7 @@ func (s kvService) Redis(ctx context.Context, r *kvv1.RedisRequest) (*kvv1.Redis
 // Session serves a client's stream. Batches, scans and restores get a goroutine each.
 func (s kvService) Session(stream grpc.BidiStreamingServer[kvv1.SessionRequest, kvv1.SessionResponse]) error {
 	md := metadata.Pairs(rpc.MDCluster, s.node.id.ClusterID, rpc.MDIncarnation, strconv.FormatUint(s.node.id.Incarnation, 10),
-		rpc.MDUptime, strconv.FormatInt(s.node.uptime().Milliseconds(), 10))
+		rpc.MDUptime, strconv.FormatInt(s.node.uptime().Milliseconds(), 10), rpc.MDWall, strconv.FormatInt(s.node.clock.Wall(), 10))
 	trips := newRoundTrips(s.node.uptime())
 	caller := access.CallerOf(stream.Context())
 	return rpc.Serve(rpc.KVServerStream(stream), md, rpc.KV, s.node.pool,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -343,8 +344,9 @@ func (im *importer) store(ctx context.Context, batch []item) error {
 
 // persist sends a batch until its outcome is known.
 func (im *importer) persist(ctx context.Context, batch []item) (results []client.Result, _ error) {
+	attempts := &client.Attempts{}
 	err := retry.On(ctx, func() (err error) {
-		results, err = im.send(ctx, batch)
+		results, err = im.send(ctx, batch, attempts)
 		return err
 	}, client.ErrTimeout, client.ErrOutcomeUnknown)
 	return results, err
@@ -363,7 +365,7 @@ func (im *importer) probe(ctx context.Context, it item) error {
 }
 
 // send makes one attempt to write a batch. It fails if the outcome of any row is unknown, as while a node waits for its compactions.
-func (im *importer) send(ctx context.Context, batch []item) ([]client.Result, error) {
+func (im *importer) send(ctx context.Context, batch []item, attempts *client.Attempts) ([]client.Result, error) {
 	ops, inexact := make([]client.Operation, len(batch)), im.inexactExpiries.Load()
 	for i, it := range batch {
 		ops[i] = client.Operation{Key: it.Key, Value: it.Value}
@@ -378,10 +380,11 @@ func (im *importer) send(ctx context.Context, batch []item) ([]client.Result, er
 	}
 	attempt, cancel := context.WithTimeout(ctx, im.timeout)
 	defer cancel()
-	results, err := im.client.Batch(attempt, ops, im.options...)
+	results, err := im.client.Batch(attempt, ops, append(slices.Clip(im.options), client.OneBatch(attempts))...)
 	if !inexact && errors.Is(err, client.ErrInvalidArgument) && strings.Contains(err.Error(), "no expires_at_ms") {
 		im.inexactExpiries.Store(true)
-		return im.send(ctx, batch)
+		*attempts = client.Attempts{}
+		return im.send(ctx, batch, attempts)
 	}
 	for i, r := range results {
 		if errors.Is(r.Err, client.ErrTimeout) || errors.Is(r.Err, client.ErrOutcomeUnknown) {

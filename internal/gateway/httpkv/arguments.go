@@ -82,6 +82,13 @@ func (x *exchange) readWriteArguments() (a arguments, err error) {
 	if when != nil {
 		a.options, a.condition = append(a.options, when), &kvv1.Condition{}
 	}
+	tries, err := x.readTries()
+	if err != nil {
+		return a, err
+	}
+	if tries != nil {
+		a.options = append(a.options, tries)
+	}
 	once, err := x.readRepetition()
 	if once != nil {
 		a.options = append(a.options, once)

@@ -48,7 +48,7 @@ func (x *exchange) connect() error {
 	if i < 0 {
 		return kverror.Errorf(codes.Unimplemented, kverror.ReasonUnknownOperation, "KVService has no unary method of this name")
 	}
-	for _, name := range []string{"If-Match", "If-None-Match", startByHeader, requestIDHeader, idempotencyHeader} {
+	for _, name := range []string{"If-Match", "If-None-Match", startByHeader, sinceHeader, againHeader, requestIDHeader, idempotencyHeader} {
 		if reads := strings.HasPrefix(methods[i].MethodName, "Get") || methods[i].MethodName == "Scan"; !reads && x.r.Header.Get(name) != "" {
 			return badRequest(name, "a call by Connect cannot have the header %s: use the fields condition and attempt of its message", name)
 		}

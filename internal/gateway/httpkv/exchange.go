@@ -144,6 +144,9 @@ func (x *exchange) begin(status int, contentType string) {
 	h.Set("Content-Type", contentType)
 	if x.clockError == nil {
 		h.Set(clockHeader, strconv.FormatInt(x.cfg.Wall(), 10))
+		if x.r.Header.Get(sinceHeader) != "" {
+			h.Set(timestampHeader, strconv.FormatUint(uint64(x.cfg.Timestamp()), 10))
+		}
 	}
 	x.status = status
 	x.w.WriteHeader(status)

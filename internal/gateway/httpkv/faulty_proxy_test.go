@@ -72,6 +72,23 @@ var faults = map[string]func(p *faultyProxy, n int, w http.ResponseWriter, r *ht
 		}
 		return true
 	},
+	"lose one reply": func(p *faultyProxy, n int, _ http.ResponseWriter, r *http.Request) bool {
+		if n == 0 {
+			p.forward.ServeHTTP(httptest.NewRecorder(), r)
+			panic(http.ErrAbortHandler)
+		}
+		return false
+	},
+	"lose one reply, and delete the key": func(p *faultyProxy, n int, _ http.ResponseWriter, r *http.Request) bool {
+		if n == 0 {
+			p.forward.ServeHTTP(httptest.NewRecorder(), r)
+			other := httptest.NewRequest(http.MethodPost, strings.Replace(r.URL.String(), "/put/", "/delete/", 1), nil)
+			other.Host = r.Host
+			p.forward.ServeHTTP(httptest.NewRecorder(), other)
+			panic(http.ErrAbortHandler)
+		}
+		return false
+	},
 	"cut replies": func(p *faultyProxy, n int, w http.ResponseWriter, r *http.Request) bool {
 		return n < len(cuts) && p.cut(cuts[n], w, r)
 	},

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -39,6 +40,8 @@ type Config struct {
 	Ready func() error
 	// Wall returns the node's wall clock, in milliseconds since 1970.
 	Wall func() int64
+	// Timestamp returns the latest timestamp that the node has issued or seen.
+	Timestamp func() hlc.Timestamp
 	// CheckClock returns an error if that clock is off.
 	CheckClock func() error
 	// Guard checks who may do what.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -19,6 +20,9 @@ import (
 const (
 	clockHeader     = "Kvasir-Clock"
 	startByHeader   = "Kvasir-Start-By"
+	sinceHeader     = "Kvasir-Since"
+	againHeader     = "Kvasir-Again"
+	timestampHeader = "Kvasir-Timestamp"
 	requestIDHeader = "Kvasir-Request-Id"
 	// idempotencyHeader is the older name of requestIDHeader. Elsewhere it takes any text, and is remembered for hours.
 	idempotencyHeader = "Idempotency-Key"
@@ -56,6 +60,26 @@ func (x *exchange) readRepetition() (client.CallOption, error) {
 	}
 	return client.RequestID(id, first), nil
 }
+
+// readTries returns the option by which all attempts of a write to a plain namespace take effect once, or nil.
+func (x *exchange) readTries() (client.CallOption, error) {
+	sinceText, againText := x.r.Header.Get(sinceHeader), x.r.Header.Get(againHeader)
+	if sinceText == "" && againText == "" {
+		return nil, nil
+	}
+	since, err := strconv.ParseUint(sinceText, 10, 64)
+	if err != nil || hlc.Timestamp(since).Millis() < earliestSince {
+		return nil, badRequest(sinceHeader, "%s %.32q: want the header %s times 65536, as in %d", sinceHeader, sinceText, clockHeader, hlc.At(x.cfg.Wall()))
+	}
+	again, err := strconv.ParseBool(cmp.Or(againText, "false"))
+	if err != nil {
+		return nil, badRequest(againHeader, "%s %.32q: want true or false", againHeader, againText)
+	}
+	return client.RepeatWithinNode(since, again), nil
+}
+
+// earliestSince is in 1973, in milliseconds. A time before that is one in milliseconds that was not multiplied.
+const earliestSince = 100_000_000_000
 
 func (x *exchange) requestID() string {
 	return strings.Trim(cmp.Or(x.r.Header.Get(requestIDHeader), x.r.Header.Get(idempotencyHeader)), `"`)

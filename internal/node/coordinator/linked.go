@@ -76,7 +76,7 @@ func (c *Coordinator) Join(ctx context.Context, namespace uint32, term uint64, e
 	until := time.Now().Add(maxStragglerWait)
 	for _, w := range writes {
 		w.awaitStragglers(until)
-		indexes, _ := w.overtakenEntries()
+		indexes, _, _ := w.overtakenEntries()
 		for _, i := range indexes {
 			lost = append(lost, w.entries[i])
 		}

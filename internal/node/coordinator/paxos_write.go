@@ -100,6 +100,9 @@ func (q *conditionalRequest) prepare(r *run) error {
 	if err == nil && !ns.Conditional {
 		err = kverror.AsError(t.ErrNotConditional(ns.Name))
 	}
+	if err == nil {
+		err = refuseUnnamedRepeat(q.conditionalMessage, q.GetAttempt())
+	}
 	if err != nil {
 		return err
 	}
@@ -253,7 +256,10 @@ func (c *Coordinator) conditionalBatch(a *admission, startBy time.Time, r *kvv1.
 		if op.GetDelete() {
 			of = mutation{verb: caspaxos.Delete, name: "delete", quorum: r.GetWriteQuorum()}
 		}
-		var err error
+		err := refuseUnnamedRepeat(r, op.GetAttempt())
+		if err != nil {
+			return nil, err
+		}
 		if changes[i], err = c.newChange(run, of.withExpiry(), op.GetCondition(), op.GetAttempt(), t, ns); err != nil {
 			return nil, kverror.AsError(err).With("operation", i)
 		}

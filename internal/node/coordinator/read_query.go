@@ -28,6 +28,8 @@ type replicaQuery struct {
 	// ballot and now are those of a preparePhase.
 	ballot record.Version
 	now    hlc.Timestamp
+	// fence is that of replicav1.Read.
+	fence hlc.Timestamp
 	// rows, trimHead and skipHead are those of replicav1.Read, if the key is the head of a partition.
 	rows               *replicav1.RowQuery
 	trimHead, skipHead bool
@@ -51,7 +53,9 @@ type reply struct {
 	node uint64
 	raw  []byte // the encoding of the record
 	page *replicav1.RowPage
-	err  error
+	// fence is that of replicav1.ReadResult.
+	fence hlc.Timestamp
+	err   error
 }
 
 // setCandidates prepares to ask the slots of order, of which each has at most so many nodes that are asked.
@@ -107,7 +111,7 @@ func (i *replicaQuery) ask(r reply, now time.Time, to chan<- *reply) {
 		i.trace.add(kvv1.TraceEvent_KIND_SENT, i.name(r.node), "%s", what)
 	}
 	q := &replicaCall{replicaQuery: i, reply: r, sent: now, to: to, read: replicav1.Read{
-		Namespace: i.namespace.ID, Vnode: i.vnode, Key: i.key, HeaderOnly: !r.Full, Now: uint64(i.now),
+		Namespace: i.namespace.ID, Vnode: i.vnode, Key: i.key, HeaderOnly: !r.Full, Now: uint64(i.now), Fence: uint64(i.fence),
 		BallotTime: uint64(i.ballot.Time), BallotIncarnation: i.ballot.Incarnation, Rows: i.rows, TrimHead: i.trimHead, SkipHead: i.skipHead,
 	}}
 	q.op.Read = &q.read
@@ -120,7 +124,7 @@ func (i *replicaQuery) ask(r reply, now time.Time, to chan<- *reply) {
 // askOne asks a node for the whole record, and waits for that. It makes no promise.
 func (i *replicaQuery) askOne(slot int, node uint64) (*reply, error) {
 	got, asker := make(chan *reply, 1), *i
-	asker.ballot, asker.rows = record.Version{}, nil
+	asker.ballot, asker.fence, asker.rows = record.Version{}, 0, nil
 	asker.ask(reply{slot: slot, node: node, Reply: caspaxos.Reply{Full: true}}, time.Now(), got)
 	r, err := receive(i.run, got)
 	if err == nil {
@@ -134,6 +138,7 @@ func (q *replicaCall) answered(answer *replicav1.Reply, err error) {
 	r, res := &q.reply, answer.GetRead()
 	if r.err = err; err == nil {
 		r.Certificate, r.Promise, r.Clock = hlc.Timestamp(res.GetCertificate()), hlc.Timestamp(res.GetPromise()), hlc.Timestamp(res.GetClock())
+		r.fence = hlc.Timestamp(res.GetFence())
 		if r.page = res.GetRows(); res.GetFound() {
 			r.raw = res.GetRecord()
 			r.Record, r.err = record.Decode(r.raw)

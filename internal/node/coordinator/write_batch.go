@@ -74,6 +74,9 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 	if d.adds && c.isFull(ns) {
 		return nil, errNamespaceFull(ns.Name)
 	}
+	if err := c.passSince(own, r); err != nil {
+		return nil, err
+	}
 	admission.standInLine(startBy)
 	parts := map[uint32]*batchPart{}
 	var first record.Version
@@ -82,7 +85,7 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		v := t.VnodeOf(ns, op.GetKey())
 		p := parts[v]
 		if p == nil {
-			p = &batchPart{ns: ns, startBy: startBy}
+			p = &batchPart{request: r, ns: ns, startBy: startBy}
 			p.vnodeWrite = vnodeWrite{c: c, run: c.ownGoroutine(ctx), namespace: ns.Name, rule: ns.Partition, vnode: v, quorum: spec, encode: p.encode}
 			parts[v] = p
 		}
@@ -111,12 +114,22 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(r.GetOperations())), Epoch: t.Epoch}
 	// In the order of vnodes, a replica inserts each key near the one before.
 	ordered := slices.SortedFunc(maps.Values(parts), func(a, b *batchPart) int { return cmp.Compare(a.vnode, b.vnode) })
+	if r.GetAgain() {
+		own.each(len(ordered), func(run *run, i int) { ordered[i].dropChanged(run, resp.Results) })
+		ordered = slices.DeleteFunc(ordered, func(p *batchPart) bool { return len(p.sent) == 0 })
+		if len(ordered) == 0 {
+			return resp, nil
+		}
+	}
 	own.spent.Add(c.replicateParts(ordered))
 	if last := ordered[len(ordered)-1]; last.err == nil {
 		admission.lastWrite = last.last()
 	}
-	for _, p := range parts {
+	for _, p := range ordered {
 		for i, index := range p.indexes {
+			if resp.Results[index] != nil { // a repeat that was not sent
+				continue
+			}
 			resp.Results[index] = &kvv1.BatchResult{Error: kverror.AsError(p.err).Proto()}
 			if p.err == nil {
 				resp.Results[index].Version = versionProto(p.versions[i])
@@ -124,7 +137,7 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		}
 	}
 	if bulk {
-		c.awaitStragglers(parts, own.deadline)
+		c.awaitStragglers(ordered, own.deadline)
 	}
 	return resp, nil
 }
@@ -186,6 +199,7 @@ func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespa
 // batchPart is what a batch writes to one vnode.
 type batchPart struct {
 	vnodeWrite
+	request    *kvv1.BatchRequest
 	ns         *topology.Namespace
 	startBy    time.Time
 	indexes    []int // of the operations in the batch
@@ -208,6 +222,9 @@ func (p *batchPart) encode(only []uint32) ([]*replicav1.Entry, error) {
 		}
 		p.sent = sent
 	}
+	if p.request.GetAgain() {
+		return p.encodeRepeats()
+	}
 	// Earlier attempts may still be reading the old entries.
 	entries := make([]*replicav1.Entry, len(p.sent))
 	for i, op := range p.sent {
@@ -221,9 +238,12 @@ func (p *batchPart) encode(only []uint32) ([]*replicav1.Entry, error) {
 
 func (p *batchPart) encodeOne(op *kvv1.BatchOperation) (*replicav1.Entry, record.Version, error) {
 	v, err := p.c.newVersionIn(p.ns, p.run, p.startBy)
-	rec := record.Record{Version: v, Kind: record.Tombstone}
-	if !op.GetDelete() {
-		rec = valueRecord(v, op.GetValue(), op.GetTtlMs(), p.c.momentOf(op), p.ns)
+	return &replicav1.Entry{Key: op.GetKey(), Record: record.Encode(p.recordOf(op, v))}, v, err
+}
+
+func (p *batchPart) recordOf(op *kvv1.BatchOperation, v record.Version) record.Record {
+	if op.GetDelete() {
+		return record.Record{Version: v, Kind: record.Tombstone}
 	}
-	return &replicav1.Entry{Key: op.GetKey(), Record: record.Encode(rec)}, v, err
+	return valueRecord(v, op.GetValue(), op.GetTtlMs(), p.c.momentOf(op), p.ns)
 }

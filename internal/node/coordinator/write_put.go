@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"time"
@@ -28,7 +29,7 @@ func (c *Coordinator) Put(ctx context.Context, limits Limits, r *kvv1.PutRequest
 	}
 	c.serve(ctx, limits, writeOf("put", r.GetKey(), r.GetValue()), &writeRequest{
 		writeMessage: r, c: c, verb: "put", startBy: limits.StartBy,
-		value: r.GetValue(), ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), newRecord: (*writeRequest).newValue,
+		value: r.GetValue(), ttlMillis: r.GetTtlMs(), moment: c.momentOf(r), newRecord: (*writeRequest).newVersioned,
 		done: func(receipt *kvv1.Receipt, err error) {
 			if err == errConverted {
 				c.Put(ctx, limits, r, done)
@@ -50,7 +51,7 @@ func (c *Coordinator) Delete(ctx context.Context, limits Limits, r *kvv1.DeleteR
 		return
 	}
 	c.serve(ctx, limits, writeOf("delete", r.GetKey(), nil), &writeRequest{
-		writeMessage: r, c: c, verb: "delete", startBy: limits.StartBy, newRecord: (*writeRequest).newTombstone,
+		writeMessage: r, c: c, verb: "delete", startBy: limits.StartBy, newRecord: (*writeRequest).newVersioned,
 		done: func(receipt *kvv1.Receipt, err error) {
 			if err == errConverted {
 				c.Delete(ctx, limits, r, done)
@@ -69,6 +70,7 @@ func writeOf(verb string, key, value []byte) demand {
 // writeMessage is what clients' writes of one key have in common.
 type writeMessage interface {
 	message
+	repeatable
 	GetKey() []byte
 	GetWriteQuorum() string
 	GetTrace() bool
@@ -112,6 +114,9 @@ func (w *writeRequest) execute(a *admission) error {
 	if err != nil {
 		return err
 	}
+	if err := cmp.Or(w.c.passSince(r, w), tooLate(w.startBy)); err != nil {
+		return err
+	}
 	w.ns = ns
 	w.write = vnodeWrite{
 		c: w.c, run: r, namespace: ns.Name, rule: ns.Partition, vnode: t.VnodeOf(ns, w.GetKey()), quorum: spec, encode: w.encode, trace: w.c.traces.begin(r.ctx, w.GetTrace()),
@@ -149,14 +154,22 @@ func (w *writeRequest) encode([]uint32) ([]*replicav1.Entry, error) {
 	return []*replicav1.Entry{{Key: w.GetKey(), Record: record.Encode(rec)}}, nil
 }
 
-func (w *writeRequest) newValue(r *run) (record.Record, error) {
+// newVersioned is newRecord for a put or delete.
+func (w *writeRequest) newVersioned(r *run) (record.Record, error) {
+	if w.GetAgain() {
+		repeats := []repeatedWrite{{key: w.GetKey(), recordWith: w.recordWith}}
+		err := w.write.checkRepeats(r, w.ns, hlc.Timestamp(w.GetSince()), repeats)
+		return repeats[0].record, cmp.Or(err, repeats[0].err)
+	}
 	v, err := w.c.newVersionIn(w.ns, r, w.startBy)
-	return valueRecord(v, w.value, w.ttlMillis, w.moment, w.ns), err
+	return w.recordWith(v), err
 }
 
-func (w *writeRequest) newTombstone(r *run) (record.Record, error) {
-	v, err := w.c.newVersionIn(w.ns, r, w.startBy)
-	return record.Record{Version: v, Kind: record.Tombstone}, err
+func (w *writeRequest) recordWith(v record.Version) record.Record {
+	if w.verb == "delete" {
+		return record.Record{Version: v, Kind: record.Tombstone}
+	}
+	return valueRecord(v, w.value, w.ttlMillis, w.moment, w.ns)
 }
 
 func (w *writeRequest) answer(err error) {

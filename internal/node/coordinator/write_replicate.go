@@ -75,9 +75,10 @@ type replicatedWrite struct {
 		// abandoned is set when another attempt replaces this one.
 		abandoned bool
 		// overtaken are the entries whose key had a later record on the disk of a replica, as far as the
-		// acknowledgements say that the write needed. overtakenBy is the latest time of such a record.
-		overtaken   []uint32
-		overtakenBy hlc.Timestamp
+		// acknowledgements say that the write needed. overtakenBy is the latest time of such a record. The entries
+		// include those that are below a fence, and fencedBy is the latest of these fences.
+		overtaken             []uint32
+		overtakenBy, fencedBy hlc.Timestamp
 		// last is the latest target that has replied while the write was waited for. It has taken so long, and needed disk to store the records.
 		last       uint64
 		took, disk time.Duration
@@ -270,7 +271,7 @@ func (d *delivery) answered(reply *replicav1.Reply, err error) {
 		time.AfterFunc(d.pause, func() { d.newDelivery(d.node, time.Now(), d.deadline, 2*d.pause).send() })
 		return
 	}
-	if result := reply.GetApply(); err == nil && result.GetOvertakenBy() != 0 {
+	if result := reply.GetApply(); err == nil && len(result.GetOvertaken()) > 0 {
 		d.overtaken(d.node, result)
 	}
 	if err == nil {
@@ -343,15 +344,16 @@ func (w *replicatedWrite) overtaken(node uint64, result *replicav1.ApplyResult) 
 		}
 	}
 	w.mu.overtakenBy = max(w.mu.overtakenBy, hlc.Timestamp(result.GetOvertakenBy()))
+	w.mu.fencedBy = max(w.mu.fencedBy, hlc.Timestamp(result.GetFencedBy()))
 	w.trace.add(kvv1.TraceEvent_KIND_REPLIED, w.name(node), "has a later record of the key: the write gets a new version")
 }
 
-// overtakenEntries returns the indexes of the entries that were overtaken, and the time that their new versions must be
-// later than, or 0 if there are none.
-func (w *replicatedWrite) overtakenEntries() ([]uint32, hlc.Timestamp) {
+// overtakenEntries returns the indexes of the entries that were overtaken, and the times of the latest record and the latest fence
+// that have overtaken one. A time is 0 if there is none.
+func (w *replicatedWrite) overtakenEntries() (_ []uint32, byRecord, byFence hlc.Timestamp) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.mu.overtaken, w.mu.overtakenBy
+	return w.mu.overtaken, w.mu.overtakenBy, w.mu.fencedBy
 }
 
 // hintsToKeep returns the targets that hints are to be kept for now: those that failed, and those

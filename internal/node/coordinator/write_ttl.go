@@ -103,6 +103,10 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 	if !old.IsLive(expiryNow) {
 		return none, kverror.Errorf(codes.NotFound, kverror.ReasonKeyNotFound, "the key has no value, so there is no TTL to change").With("namespace", w.ns.Name)
 	}
+	change.found = res.receipt(c.cfg.Self)
+	if rec, ok, err := w.repeatedChange(old); ok || err != nil {
+		return rec, err
+	}
 	at := max(now.Time.Millis(), old.Version.Changed)
 	rec, fits := old.Expiring(expiresAt(at, w.ttlMillis, w.moment, w.ns), at)
 	if record.CompareHeaders(rec, old) < 0 { // it expires earlier, by a change in the same millisecond
@@ -117,7 +121,6 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 	if !fits {
 		return none, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonInternal, "the TTL of version %s cannot be changed: write the value again with the new one", old.Version)
 	}
-	change.found = res.receipt(c.cfg.Self)
 	return rec, nil
 }
 

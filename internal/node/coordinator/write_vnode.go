@@ -1,6 +1,8 @@
 package coordinator
 
 import (
+	"cmp"
+
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -12,7 +14,7 @@ import (
 
 // vnodeWrite brings the records that a request writes to one vnode to its replicas: that of one key,
 // or several of a batch. It makes a new attempt for every newer topology that a replica reports, for
-// versions that a replica no longer accepts, and once for versions that were overtaken.
+// versions that a replica no longer accepts or that are below a fence, and once for versions that were overtaken.
 type vnodeWrite struct {
 	c         *Coordinator
 	run       *run
@@ -26,6 +28,8 @@ type vnodeWrite struct {
 	// encode returns entries with new versions: of all that the last attempt had, or of those with some indexes.
 	encode   func(only []uint32) ([]*replicav1.Entry, error)
 	attempts []*replicatedWrite
+	// fence is the one that a repeat has set on its keys, and 0 for other writes.
+	fence hlc.Timestamp
 }
 
 func (v *vnodeWrite) last() *replicatedWrite { return v.attempts[len(v.attempts)-1] }
@@ -66,9 +70,17 @@ const maxPromiseRetries = 3
 // REQUIRES: start has succeeded.
 func (v *vnodeWrite) awaitQuorum() error {
 	err := v.wait()
-	for tries, again := 0, false; ; {
-		only, by := v.last().overtakenEntries()
+	again := v.fence != 0 // a repeat has read its keys, and is above all writes that ended before
+	for tries := 0; ; {
+		only, by, fence := v.last().overtakenEntries()
 		switch {
+		case err == nil && fence > v.fence && tries == maxPromiseRetries:
+			err = errChanged()
+		case err == nil && fence > v.fence:
+			// The repeat of another write has not seen this one, and is about to replace it.
+			tries++
+			err = v.renew(max(by, fence), only)
+			continue
 		case err == nil && by != 0 && !again:
 			// Once is enough: the writes that ended before this request began are on a replica whose acknowledgement
 			// counted, so they are not later than by.
@@ -101,7 +113,8 @@ func (v *vnodeWrite) awaitQuorum() error {
 
 // renew makes another attempt, with versions later than a time, and waits for it. only is as in encode.
 func (v *vnodeWrite) renew(after hlc.Timestamp, only []uint32) error {
-	err := v.c.cfg.Clock.CheckAhead(after)
+	// If the client has gone, it may have repeated the write elsewhere, and have written again.
+	err := cmp.Or(v.run.err(), v.c.cfg.Clock.CheckAhead(after))
 	if err == nil {
 		err = advanceClock(v.run, after)
 	}

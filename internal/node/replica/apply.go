@@ -118,6 +118,7 @@ func (f *frame) applyGroup(g writeGroup, began time.Time) {
 		credit = f.credit(accepted)
 	}
 	usual := &replicav1.Reply_Apply{Apply: &replicav1.ApplyResult{CreditBytes: credit, DiskUs: uint64(time.Since(began).Microseconds())}}
+	begin := 0
 	for i, c := range accepted {
 		result, callErr := usual, err
 		if err == nil && len(commit.Refused()) > 0 && c.GetApply().GetSource() != replicav1.Source_SOURCE_HINT {
@@ -126,6 +127,8 @@ func (f *frame) applyGroup(g writeGroup, began time.Time) {
 		if err == nil && len(commit.Overtaken()) > 0 {
 			result = withOvertaken(usual, c.GetApply(), commit.Overtaken(), ends[i])
 		}
+		result = f.keyFences.report(result, writes[begin:ends[i]])
+		begin = ends[i]
 		f.answer(c, &replicav1.Reply{Result: result}, callErr)
 	}
 }

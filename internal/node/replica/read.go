@@ -27,7 +27,7 @@ const (
 func (f *frame) readCached(c *replicav1.Call) (*replicav1.Reply, error) {
 	op := c.GetRead()
 	switch {
-	case op == nil:
+	case op == nil, op.GetFence() != 0:
 		return nil, nil
 	case op.GetNow() != 0:
 		return f.readCachedForPaxos(c, op)
@@ -58,6 +58,9 @@ func (f *frame) read(c *replicav1.Call, op *replicav1.Read) (*replicav1.Reply, e
 	}
 	if f.readsRow(op) {
 		return f.readOwnRow(op)
+	}
+	if op.GetFence() != 0 {
+		return f.readForRepeat(op)
 	}
 	return f.readStored(op)
 }

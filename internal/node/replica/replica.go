@@ -86,6 +86,7 @@ type Replica struct {
 	writeBuffers sync.Pool
 	// waitingBytes is the size of the writes that are not on disk yet.
 	waitingBytes atomic.Int64
+	keyFences    keyFences
 }
 
 func New(cfg Config) *Replica {

@@ -21,6 +21,7 @@ const (
 
 	// LaterWritesStay: of two writes of a key that a majority acknowledges, the second of which begins after
 	// the first was acknowledged or read, the second supersedes the first, whatever the clocks say.
+	// That also holds if the client of the first write has lost its reply, and repeats it.
 	LaterWritesStay Name = "LaterWritesStay"
 
 	// ReplicasConverge: once faults end, hints, read repair and anti-entropy bring all replicas of

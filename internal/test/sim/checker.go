@@ -234,6 +234,10 @@ func (c *Checker) wrote(op *Op) {
 	if !op.knownAs(v) {
 		c.h.violate(invariant.OnlyWrittenIsRead, "a write was seen as %s and %s and acknowledged as another version: %s", op.seen, op.overtaken, op)
 	}
+	if op.Retried && op.Kind == OpDelete && c.deletedByAnother(op, v) {
+		c.acknowledged(op)
+		return
+	}
 	if f := op.floors.strong.raise(op.floors.read); op.Receipt.Needed > op.Receipt.N/2 && v.Compare(f.version) <= 0 {
 		c.h.violate(invariant.LaterWritesStay, "the key had version %s before this write began, by %s: %s", f.version, f.by, op)
 	}
@@ -243,6 +247,17 @@ func (c *Checker) wrote(op *Op) {
 	c.mu.byVersion[v] = op
 	c.inOrder(op)
 	c.acknowledged(op)
+}
+
+// deletedByAnother reports whether a repeated delete may have found the tombstone of another delete, and confirmed that.
+func (c *Checker) deletedByAnother(op *Op, v client.Version) bool {
+	if v.Compare(op.floors.strong.raise(op.floors.read).version) < 0 && op.Receipt.Needed > op.Receipt.N/2 {
+		return false
+	}
+	return slices.ContainsFunc(c.register(op.Place).writes, func(other *Op) bool {
+		mayHaveVersion := other.Outcome != OK || other.Receipt.Version.Compare(v) >= 0
+		return other != op && other.Kind == OpDelete && !other.didNothing() && mayHaveVersion
+	})
 }
 
 // changed judges a change of an expiry. It must find what a strong read would, and change nothing but the expiry.

@@ -54,6 +54,7 @@ var generalBugs = []plantedBug{
 	{"duplicate-incarnation", "a new data directory gets the incarnation of the old one", ""},
 	{"token-ignored", "a client's token does not advance the coordinator's clock", ""},
 	{"overtaken-ignored", "a write is acknowledged although its key had a later record", ""},
+	{"repeat-overwrites", "a repeated write replaces what was written after its first try", ""},
 	{"expired-served", "expired values are served", ""},
 	{"expired-revived-by-repair", "anti-entropy forgets when values expire", ""},
 	{"repair-skips-tombstones", "anti-entropy leaves tombstones out", ""},
@@ -284,6 +285,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"filled-from-any-region", "a newcomer needs no sources in its own region", "regions", "TestANewcomerIsFilledFromItsRegion"},
 	{"barrier-over-all-regions", "a barrier counts the slots of all regions together", "regions", "TestBarriersCountByRegion"},
 	{"repair-waits-for-far-slots", "the repair of a local read waits for a majority of all slots", "regions", "TestNothingLocalWaitsForFarRegions"},
+	{"fence-ignored", "a write is acknowledged below the fence of a repeat", "coordinator", "TestAWriteBetweenTheReadAndTheWriteOfARepeatStays"},
 	{"write-crosses-thrice", "a write is sent to each far replica", "regions", "TestAWriteCrossesOnce"},
 }
 

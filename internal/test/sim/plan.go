@@ -39,6 +39,7 @@ var tracks = []track{
 	{name: "loss", every: 60 * time.Second, fault: (*faults).loss},
 	{name: "resets", every: 20 * time.Second, fault: (*faults).resets},
 	{name: "messages", every: 15 * time.Second, fault: (*faults).disturbMessages},
+	{name: "lost-replies", every: 8 * time.Second, fault: (*faults).loseReply},
 	{name: "undecided-rounds", every: 25 * time.Second, fault: (*faults).undecidedRounds},
 	{name: "broken-chains", every: 20 * time.Second, fault: (*faults).breakChain},
 	{name: "latencies", every: 25 * time.Second, fault: onNode((*faults).slow)},

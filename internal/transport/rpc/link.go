@@ -46,6 +46,8 @@ type LinkConfig struct {
 	Proxied bool
 	// WallClock returns milliseconds since 1970.
 	WallClock func() int64
+	// Clock, when set, receives each reading of the peer's wall clock as soon as it arrives, in milliseconds since 1970.
+	Clock func(wallMillis int64)
 	// Offset, when set, receives each measurement of how far the peer's wall clock is ahead, with its
 	// round trip.
 	Offset func(ahead, roundTrip time.Duration)
@@ -362,11 +364,11 @@ func (l *Link[C, R]) mayBegin(p *pending[C, R]) time.Duration {
 	if l.cfg.StartWithin == 0 || !l.proto.Writes(p.call) {
 		return 0
 	}
-	return l.startWithin(p) + l.distance() + clockMargin - time.Since(p.sentAt)
+	return l.startWithin(p) + l.distance() + ClockMargin - time.Since(p.sentAt)
 }
 
-// clockMargin is how far the clocks of nodes that coordinate may differ.
-const clockMargin = 250 * time.Millisecond
+// ClockMargin is how far the clocks of nodes that coordinate may differ.
+const ClockMargin = 250 * time.Millisecond
 
 // fail gives a call the error that its stream ended with.
 // REQUIRES: p is no longer pending.

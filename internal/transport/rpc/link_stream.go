@@ -171,6 +171,7 @@ func (l *Link[C, R]) open(ctx context.Context, cancel context.CancelFunc, cc *gr
 	l.pings.Unlock()
 	l.noteTrip(time.Since(asked))
 	l.noteUptime(uptimeIn(md))
+	l.noteClock(int64(millisIn(md, MDWall)))
 	if v := md.Get(MDFrames); len(v) > 0 {
 		token = v[0]
 	}
@@ -178,11 +179,20 @@ func (l *Link[C, R]) open(ctx context.Context, cancel context.CancelFunc, cc *gr
 }
 
 // uptimeIn returns the uptime in a greeting in milliseconds, or 0.
-func uptimeIn(greeting metadata.MD) (ms uint64) {
-	if v := greeting.Get(MDUptime); len(v) > 0 {
+func uptimeIn(greeting metadata.MD) uint64 { return millisIn(greeting, MDUptime) }
+
+func millisIn(greeting metadata.MD, key string) (ms uint64) {
+	if v := greeting.Get(key); len(v) > 0 {
 		ms, _ = strconv.ParseUint(v[0], 10, 48)
 	}
 	return ms
+}
+
+// noteClock passes on the wall clock that the peer has just reported. 0 means that the peer did not report it.
+func (l *Link[C, R]) noteClock(wallMillis int64) {
+	if l.cfg.Clock != nil && wallMillis != 0 {
+		l.cfg.Clock(wallMillis)
+	}
 }
 
 // noteUptime notes the uptime that the peer has just reported, in milliseconds. 0 means that the peer
@@ -386,6 +396,7 @@ func (l *Link[C, R]) ping() {
 		l.noteTrip(time.Since(sent))
 		there, uptime := l.proto.Pong(r)
 		l.noteUptime(uptime)
+		l.noteClock(there)
 		if l.cfg.Offset != nil {
 			trip := time.Since(sent)
 			l.cfg.Offset(time.Duration(there-wall)*time.Millisecond-trip/2, trip)

@@ -100,6 +100,9 @@ type FrameHandler[C, R any] func(ctx context.Context, received time.Time, calls 
 // MDUptime is a key of a greeting's metadata: the server's uptime in milliseconds.
 const MDUptime = "kvasir-uptime-ms"
 
+// MDWall is a key of a greeting's metadata: the server's wall clock in milliseconds since 1970.
+const MDWall = "kvasir-wall-ms"
+
 // MDIncarnation is a key of a greeting's metadata: the incarnation that answers.
 const MDIncarnation = "kvasir-incarnation"
 

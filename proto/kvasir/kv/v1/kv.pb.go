@@ -754,7 +754,15 @@ type PutRequest struct {
 	Attempt   *Attempt   `protobuf:"bytes,10,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// When the value expires, in milliseconds since 1970; it counts instead of ttl_ms. 0: ttl_ms counts.
 	// Nodes of older versions ignore it, so ttl_ms should say nearly the same.
-	ExpiresAtMs   uint64 `protobuf:"varint,11,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
+	ExpiresAtMs uint64 `protobuf:"varint,11,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
+	// since and again let a client send a write to a plain namespace several times, so that it takes
+	// effect once. since is the same in all attempts, and each gets a greater timestamp. It should be the
+	// greater of token and the node's wall clock, in milliseconds since 1970 times 65536.
+	Since uint64 `protobuf:"fixed64,12,opt,name=since,proto3" json:"since,omitempty"`
+	// An earlier attempt may have written something. If the key has another value than this one, with
+	// a timestamp above since, nothing is written. The error is then OUTCOME_UNKNOWN with the detail
+	// final. Wait 250 ms before such an attempt, so that all clocks have passed the earlier one.
+	Again         bool `protobuf:"varint,13,opt,name=again,proto3" json:"again,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -864,6 +872,20 @@ func (x *PutRequest) GetExpiresAtMs() uint64 {
 		return x.ExpiresAtMs
 	}
 	return 0
+}
+
+func (x *PutRequest) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *PutRequest) GetAgain() bool {
+	if x != nil {
+		return x.Again
+	}
+	return false
 }
 
 type PutResponse struct {
@@ -1101,15 +1123,18 @@ func (x *GetResponse) GetReceipt() *Receipt {
 }
 
 type DeleteRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	WriteQuorum   string                 `protobuf:"bytes,3,opt,name=write_quorum,json=writeQuorum,proto3" json:"write_quorum,omitempty"`
-	Token         uint64                 `protobuf:"fixed64,4,opt,name=token,proto3" json:"token,omitempty"`
-	Epoch         uint64                 `protobuf:"fixed64,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Trace         bool                   `protobuf:"varint,6,opt,name=trace,proto3" json:"trace,omitempty"`
-	Condition     *Condition             `protobuf:"bytes,7,opt,name=condition,proto3" json:"condition,omitempty"`
-	Attempt       *Attempt               `protobuf:"bytes,8,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Namespace   string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Key         []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	WriteQuorum string                 `protobuf:"bytes,3,opt,name=write_quorum,json=writeQuorum,proto3" json:"write_quorum,omitempty"`
+	Token       uint64                 `protobuf:"fixed64,4,opt,name=token,proto3" json:"token,omitempty"`
+	Epoch       uint64                 `protobuf:"fixed64,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Trace       bool                   `protobuf:"varint,6,opt,name=trace,proto3" json:"trace,omitempty"`
+	Condition   *Condition             `protobuf:"bytes,7,opt,name=condition,proto3" json:"condition,omitempty"`
+	Attempt     *Attempt               `protobuf:"bytes,8,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// As in PutRequest.
+	Since         uint64 `protobuf:"fixed64,9,opt,name=since,proto3" json:"since,omitempty"`
+	Again         bool   `protobuf:"varint,10,opt,name=again,proto3" json:"again,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1200,6 +1225,20 @@ func (x *DeleteRequest) GetAttempt() *Attempt {
 	return nil
 }
 
+func (x *DeleteRequest) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *DeleteRequest) GetAgain() bool {
+	if x != nil {
+		return x.Again
+	}
+	return false
+}
+
 type DeleteResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Receipt       *Receipt               `protobuf:"bytes,1,opt,name=receipt,proto3" json:"receipt,omitempty"`
@@ -1260,7 +1299,10 @@ type SetTTLRequest struct {
 	Condition  *Condition `protobuf:"bytes,10,opt,name=condition,proto3" json:"condition,omitempty"`
 	Attempt    *Attempt   `protobuf:"bytes,11,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// As in PutRequest.
-	ExpiresAtMs   uint64 `protobuf:"varint,12,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
+	ExpiresAtMs uint64 `protobuf:"varint,12,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
+	// As in PutRequest.
+	Since         uint64 `protobuf:"fixed64,13,opt,name=since,proto3" json:"since,omitempty"`
+	Again         bool   `protobuf:"varint,14,opt,name=again,proto3" json:"again,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1377,6 +1419,20 @@ func (x *SetTTLRequest) GetExpiresAtMs() uint64 {
 		return x.ExpiresAtMs
 	}
 	return 0
+}
+
+func (x *SetTTLRequest) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *SetTTLRequest) GetAgain() bool {
+	if x != nil {
+		return x.Again
+	}
+	return false
 }
 
 type SetTTLResponse struct {
@@ -1874,12 +1930,15 @@ func (x *BatchOperation) GetExpiresAtMs() uint64 {
 }
 
 type BatchRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Operations    []*BatchOperation      `protobuf:"bytes,2,rep,name=operations,proto3" json:"operations,omitempty"`
-	WriteQuorum   string                 `protobuf:"bytes,3,opt,name=write_quorum,json=writeQuorum,proto3" json:"write_quorum,omitempty"`
-	Token         uint64                 `protobuf:"fixed64,4,opt,name=token,proto3" json:"token,omitempty"`
-	Epoch         uint64                 `protobuf:"fixed64,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Namespace   string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Operations  []*BatchOperation      `protobuf:"bytes,2,rep,name=operations,proto3" json:"operations,omitempty"`
+	WriteQuorum string                 `protobuf:"bytes,3,opt,name=write_quorum,json=writeQuorum,proto3" json:"write_quorum,omitempty"`
+	Token       uint64                 `protobuf:"fixed64,4,opt,name=token,proto3" json:"token,omitempty"`
+	Epoch       uint64                 `protobuf:"fixed64,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// As in PutRequest.
+	Since         uint64 `protobuf:"fixed64,6,opt,name=since,proto3" json:"since,omitempty"`
+	Again         bool   `protobuf:"varint,7,opt,name=again,proto3" json:"again,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1947,6 +2006,20 @@ func (x *BatchRequest) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *BatchRequest) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *BatchRequest) GetAgain() bool {
+	if x != nil {
+		return x.Again
+	}
+	return false
 }
 
 type BatchResult struct {
@@ -4009,7 +4082,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x06R\x05since\x12\x14\n" +
-	"\x05again\x18\x03 \x01(\bR\x05again\"\xda\x02\n" +
+	"\x05again\x18\x03 \x01(\bR\x05again\"\x86\x03\n" +
 	"\n" +
 	"PutRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
@@ -4023,7 +4096,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\tcondition\x18\t \x01(\v2\x17.kvasir.kv.v1.ConditionR\tcondition\x12/\n" +
 	"\aattempt\x18\n" +
 	" \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\x12\"\n" +
-	"\rexpires_at_ms\x18\v \x01(\x04R\vexpiresAtMs\">\n" +
+	"\rexpires_at_ms\x18\v \x01(\x04R\vexpiresAtMs\x12\x14\n" +
+	"\x05since\x18\f \x01(\x06R\x05since\x12\x14\n" +
+	"\x05again\x18\r \x01(\bR\x05again\">\n" +
 	"\vPutResponse\x12/\n" +
 	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\xbe\x02\n" +
 	"\n" +
@@ -4046,7 +4121,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05found\x18\x01 \x01(\bR\x05found\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\"\n" +
 	"\rexpires_at_ms\x18\x03 \x01(\x04R\vexpiresAtMs\x12/\n" +
-	"\areceipt\x18\x04 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\x8c\x02\n" +
+	"\areceipt\x18\x04 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\xb8\x02\n" +
 	"\rDeleteRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12!\n" +
@@ -4055,9 +4130,12 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05epoch\x18\x05 \x01(\x06R\x05epoch\x12\x14\n" +
 	"\x05trace\x18\x06 \x01(\bR\x05trace\x125\n" +
 	"\tcondition\x18\a \x01(\v2\x17.kvasir.kv.v1.ConditionR\tcondition\x12/\n" +
-	"\aattempt\x18\b \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\"A\n" +
+	"\aattempt\x18\b \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\x12\x14\n" +
+	"\x05since\x18\t \x01(\x06R\x05since\x12\x14\n" +
+	"\x05again\x18\n" +
+	" \x01(\bR\x05again\"A\n" +
 	"\x0eDeleteResponse\x12/\n" +
-	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\xa0\x03\n" +
+	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\xcc\x03\n" +
 	"\rSetTTLRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x15\n" +
@@ -4073,7 +4151,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\tcondition\x18\n" +
 	" \x01(\v2\x17.kvasir.kv.v1.ConditionR\tcondition\x12/\n" +
 	"\aattempt\x18\v \x01(\v2\x15.kvasir.kv.v1.AttemptR\aattempt\x12\"\n" +
-	"\rexpires_at_ms\x18\f \x01(\x04R\vexpiresAtMs\"A\n" +
+	"\rexpires_at_ms\x18\f \x01(\x04R\vexpiresAtMs\x12\x14\n" +
+	"\x05since\x18\r \x01(\x06R\x05since\x12\x14\n" +
+	"\x05again\x18\x0e \x01(\bR\x05again\"A\n" +
 	"\x0eSetTTLResponse\x12/\n" +
 	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\x93\x02\n" +
 	"\x10IncrementRequest\x12\x1c\n" +
@@ -4115,7 +4195,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\rexpires_at_ms\x18\n" +
 	" \x01(\x04R\vexpiresAtMsB\f\n" +
 	"\n" +
-	"_increment\"\xb9\x01\n" +
+	"_increment\"\xe5\x01\n" +
 	"\fBatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12<\n" +
 	"\n" +
@@ -4123,7 +4203,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"operations\x12!\n" +
 	"\fwrite_quorum\x18\x03 \x01(\tR\vwriteQuorum\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\x06R\x05token\x12\x14\n" +
-	"\x05epoch\x18\x05 \x01(\x06R\x05epoch\"i\n" +
+	"\x05epoch\x18\x05 \x01(\x06R\x05epoch\x12\x14\n" +
+	"\x05since\x18\x06 \x01(\x06R\x05since\x12\x14\n" +
+	"\x05again\x18\a \x01(\bR\x05again\"i\n" +
 	"\vBatchResult\x12)\n" +
 	"\x05error\x18\x01 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x12/\n" +
 	"\aversion\x18\x02 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\"Z\n" +

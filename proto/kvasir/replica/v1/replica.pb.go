@@ -340,7 +340,10 @@ type ApplyResult struct {
 	Overtaken   []uint32 `protobuf:"varint,2,rep,packed,name=overtaken,proto3" json:"overtaken,omitempty"`
 	OvertakenBy uint64   `protobuf:"fixed64,3,opt,name=overtaken_by,json=overtakenBy,proto3" json:"overtaken_by,omitempty"`
 	// How long the receiver has needed to store the records, with the wait for compactions.
-	DiskUs        uint64 `protobuf:"varint,4,opt,name=disk_us,json=diskUs,proto3" json:"disk_us,omitempty"`
+	DiskUs uint64 `protobuf:"varint,4,opt,name=disk_us,json=diskUs,proto3" json:"disk_us,omitempty"`
+	// The greatest fence (see Read) that is later than a client's write of its key. Such entries are
+	// in overtaken, too.
+	FencedBy      uint64 `protobuf:"fixed64,5,opt,name=fenced_by,json=fencedBy,proto3" json:"fenced_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -403,6 +406,13 @@ func (x *ApplyResult) GetDiskUs() uint64 {
 	return 0
 }
 
+func (x *ApplyResult) GetFencedBy() uint64 {
+	if x != nil {
+		return x.FencedBy
+	}
+	return 0
+}
+
 // Read asks for the record of a key on this replica.
 type Read struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -424,7 +434,10 @@ type Read struct {
 	// Return the head with only the rows that the query selects, even with header_only.
 	TrimHead bool `protobuf:"varint,9,opt,name=trim_head,json=trimHead,proto3" json:"trim_head,omitempty"`
 	// Do not read the head.
-	SkipHead      bool `protobuf:"varint,10,opt,name=skip_head,json=skipHead,proto3" json:"skip_head,omitempty"`
+	SkipHead bool `protobuf:"varint,10,opt,name=skip_head,json=skipHead,proto3" json:"skip_head,omitempty"`
+	// Set by the repeat of a plain write, which may then write the key with this time. Until then, the
+	// receiver reports clients' writes of the key that are earlier: see ApplyResult.fenced_by.
+	Fence         uint64 `protobuf:"fixed64,11,opt,name=fence,proto3" json:"fence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -527,6 +540,13 @@ func (x *Read) GetSkipHead() bool {
 		return x.SkipHead
 	}
 	return false
+}
+
+func (x *Read) GetFence() uint64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
 }
 
 // RowQuery selects rows of a partition: see partition.Query.
@@ -708,10 +728,12 @@ type ReadResult struct {
 	Record []byte `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"`
 	// Only if now was set: the certificate and the promise of the vnode, see Collect, and the
 	// receiver's hybrid clock.
-	Certificate   uint64   `protobuf:"fixed64,3,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	Promise       uint64   `protobuf:"fixed64,4,opt,name=promise,proto3" json:"promise,omitempty"`
-	Clock         uint64   `protobuf:"fixed64,5,opt,name=clock,proto3" json:"clock,omitempty"`
-	Rows          *RowPage `protobuf:"bytes,6,opt,name=rows,proto3" json:"rows,omitempty"`
+	Certificate uint64   `protobuf:"fixed64,3,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Promise     uint64   `protobuf:"fixed64,4,opt,name=promise,proto3" json:"promise,omitempty"`
+	Clock       uint64   `protobuf:"fixed64,5,opt,name=clock,proto3" json:"clock,omitempty"`
+	Rows        *RowPage `protobuf:"bytes,6,opt,name=rows,proto3" json:"rows,omitempty"`
+	// Only if fence was set: the greatest fence that the key had before. certificate is then set, too.
+	Fence         uint64 `protobuf:"fixed64,7,opt,name=fence,proto3" json:"fence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -786,6 +808,13 @@ func (x *ReadResult) GetRows() *RowPage {
 		return x.Rows
 	}
 	return nil
+}
+
+func (x *ReadResult) GetFence() uint64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
 }
 
 // Propose asks the receiver to apply a change in one of its Paxos rounds, so that the rounds of
@@ -3610,12 +3639,13 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\afilling\x18\n" +
 	" \x01(\bR\afilling\x12\x1a\n" +
 	"\breclaims\x18\v \x01(\bR\breclaims\x12\x16\n" +
-	"\x06linked\x18\f \x01(\bR\x06linked\"\x8a\x01\n" +
+	"\x06linked\x18\f \x01(\bR\x06linked\"\xa7\x01\n" +
 	"\vApplyResult\x12!\n" +
 	"\fcredit_bytes\x18\x01 \x01(\x04R\vcreditBytes\x12\x1c\n" +
 	"\tovertaken\x18\x02 \x03(\rR\tovertaken\x12!\n" +
 	"\fovertaken_by\x18\x03 \x01(\x06R\vovertakenBy\x12\x17\n" +
-	"\adisk_us\x18\x04 \x01(\x04R\x06diskUs\"\xba\x02\n" +
+	"\adisk_us\x18\x04 \x01(\x04R\x06diskUs\x12\x1b\n" +
+	"\tfenced_by\x18\x05 \x01(\x06R\bfencedBy\"\xd0\x02\n" +
 	"\x04Read\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x10\n" +
@@ -3629,7 +3659,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x04rows\x18\b \x01(\v2\x1b.kvasir.replica.v1.RowQueryR\x04rows\x12\x1b\n" +
 	"\ttrim_head\x18\t \x01(\bR\btrimHead\x12\x1b\n" +
 	"\tskip_head\x18\n" +
-	" \x01(\bR\bskipHead\"\xb4\x01\n" +
+	" \x01(\bR\bskipHead\x12\x14\n" +
+	"\x05fence\x18\v \x01(\x06R\x05fence\"\xb4\x01\n" +
 	"\bRowQuery\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -3644,7 +3675,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x04last\x18\x02 \x01(\fR\x04last\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\x06R\x06digest\x12\x18\n" +
 	"\apromise\x18\x04 \x01(\x06R\apromise\x12\x12\n" +
-	"\x04full\x18\x05 \x01(\bR\x04full\"\xbc\x01\n" +
+	"\x04full\x18\x05 \x01(\bR\x04full\"\xd2\x01\n" +
 	"\n" +
 	"ReadResult\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\bR\x05found\x12\x16\n" +
@@ -3652,7 +3683,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\vcertificate\x18\x03 \x01(\x06R\vcertificate\x12\x18\n" +
 	"\apromise\x18\x04 \x01(\x06R\apromise\x12\x14\n" +
 	"\x05clock\x18\x05 \x01(\x06R\x05clock\x12.\n" +
-	"\x04rows\x18\x06 \x01(\v2\x1a.kvasir.replica.v1.RowPageR\x04rows\"\xc4\x03\n" +
+	"\x04rows\x18\x06 \x01(\v2\x1a.kvasir.replica.v1.RowPageR\x04rows\x12\x14\n" +
+	"\x05fence\x18\a \x01(\x06R\x05fence\"\xc4\x03\n" +
 	"\aPropose\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x1a\n" +
 	"\bregister\x18\x02 \x01(\fR\bregister\x121\n" +

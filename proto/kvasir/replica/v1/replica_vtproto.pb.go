@@ -238,6 +238,12 @@ func (m *ApplyResult) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.FencedBy != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.FencedBy))
+		i--
+		dAtA[i] = 0x29
+	}
 	if m.DiskUs != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.DiskUs))
 		i--
@@ -306,6 +312,12 @@ func (m *Read) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Fence != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Fence))
+		i--
+		dAtA[i] = 0x59
 	}
 	if m.SkipHead {
 		i--
@@ -568,6 +580,12 @@ func (m *ReadResult) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Fence != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Fence))
+		i--
+		dAtA[i] = 0x39
 	}
 	if m.Rows != nil {
 		size, err := m.Rows.MarshalToSizedBufferVT(dAtA[:i])
@@ -3582,6 +3600,9 @@ func (m *ApplyResult) SizeVT() (n int) {
 	if m.DiskUs != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.DiskUs))
 	}
+	if m.FencedBy != 0 {
+		n += 9
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -3623,6 +3644,9 @@ func (m *Read) SizeVT() (n int) {
 	}
 	if m.SkipHead {
 		n += 2
+	}
+	if m.Fence != 0 {
+		n += 9
 	}
 	n += len(m.unknownFields)
 	return n
@@ -3716,6 +3740,9 @@ func (m *ReadResult) SizeVT() (n int) {
 	if m.Rows != nil {
 		l = m.Rows.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.Fence != 0 {
+		n += 9
 	}
 	n += len(m.unknownFields)
 	return n
@@ -5587,6 +5614,16 @@ func (m *ApplyResult) UnmarshalVTUnsafe(dAtA []byte) error {
 					break
 				}
 			}
+		case 5:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field FencedBy", wireType)
+			}
+			m.FencedBy = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.FencedBy = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -5842,6 +5879,16 @@ func (m *Read) UnmarshalVTUnsafe(dAtA []byte) error {
 				}
 			}
 			m.SkipHead = bool(v != 0)
+		case 11:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Fence", wireType)
+			}
+			m.Fence = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Fence = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -6385,6 +6432,16 @@ func (m *ReadResult) UnmarshalVTUnsafe(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 7:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Fence", wireType)
+			}
+			m.Fence = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Fence = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
