@@ -18,6 +18,8 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 	"github.com/minio/minio-go/v7/pkg/signer"
+
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // s3Store is how a program reaches an S3-compatible store. It takes the address, the region and the credentials from where the
@@ -43,7 +45,7 @@ func findS3Store(bucket string, getenv func(string) string) (*s3Store, error) {
 	address := cmp.Or(getenv("AWS_ENDPOINT_URL_S3"), getenv("AWS_ENDPOINT_URL"), endpointOf(ctx, &cfg), "https://s3.amazonaws.com")
 	u, err := url.Parse(address)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, fmt.Errorf("AWS_ENDPOINT_URL is %q: want http:// or https:// and a host", address)
+		return nil, fmt.Errorf("AWS_ENDPOINT_URL is %q: want http:// or https:// and a host", parse.HidePasswords(address))
 	}
 	s := &s3Store{address: u, region: cfg.Region, credentials: &awsCredentials{getenv: getenv}}
 	s.credentials.mu.provider = cfg.Credentials

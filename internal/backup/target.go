@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // Target is a place for files.
@@ -49,6 +51,9 @@ func (archivedError) Unwrap() error { return ErrDamaged }
 
 // OpenTarget returns a target by its name: a path, or s3://BUCKET/PREFIX. getenv returns environment variables.
 func OpenTarget(name string, getenv func(string) string) (Target, error) {
+	if hidden := parse.HidePasswords(name); hidden != name {
+		return nil, fmt.Errorf("the target %s contains a password: write s3://BUCKET/PREFIX, and set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", hidden)
+	}
 	if rest, ok := strings.CutPrefix(name, "s3://"); ok {
 		return openS3(rest, getenv)
 	}

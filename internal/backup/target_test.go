@@ -22,6 +22,7 @@ func TestMistypedTargets(t *testing.T) {
 		"s3:/backups/kvasir": "want s3://BUCKET/PREFIX",
 		"S3:backups":         "want s3://BUCKET/PREFIX",
 		"gs://backups":       "gs:// is not supported",
+		"s3://KEY:SECRET@b":  "s3://KEY:(hidden)@b contains a password",
 		"":                   "is empty",
 	} {
 		if _, err := backup.OpenTarget(name, func(string) string { return "" }); err == nil || !strings.Contains(err.Error(), want) {

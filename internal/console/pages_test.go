@@ -558,8 +558,9 @@ func TestBudget(t *testing.T) {
 func TestSettings(t *testing.T) {
 	for s, want := range map[console.Settings]string{
 		console.Defaults: "", {Console: "off", Grafana: "https://grafana.example/d/kvasir"}: "",
-		{Console: "on", Data: "yes"}: `console_data: "yes": want auto, on or off`,
-		{Console: "yes"}:             `console: "yes": want on or off`, {Console: "on", Grafana: "javascript:alert(1)"}: "console_grafana",
+		{Console: "on", Data: "yes"}:                                     `console_data: "yes": want auto, on or off`,
+		{Console: "on", Grafana: "https://admin:secret@grafana.example"}: "contains a password",
+		{Console: "yes"}: `console: "yes": want on or off`, {Console: "on", Grafana: "javascript:alert(1)"}: "console_grafana",
 	} {
 		if err := s.Validate(); (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%+v: %v, want %q", s, err, want)

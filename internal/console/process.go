@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -35,7 +36,9 @@ func (s Settings) Validate() (err error) {
 		err = errors.Join(err, fmt.Errorf("console_data: %q: want auto, on or off", s.Data))
 	}
 	if u, bad := url.Parse(s.Grafana); s.Grafana != "" && (bad != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https") {
-		err = errors.Join(err, fmt.Errorf("console_grafana: %q: want a URL that begins with http:// or https://", s.Grafana))
+		err = errors.Join(err, fmt.Errorf("console_grafana: %q: want a URL that begins with http:// or https://", parse.HidePasswords(s.Grafana)))
+	} else if parse.HidePasswords(s.Grafana) != s.Grafana {
+		err = errors.Join(err, errors.New("console_grafana: the URL contains a password, which every visitor of the console would get: remove it"))
 	}
 	return err
 }

@@ -55,7 +55,10 @@ func fields(v reflect.Value, prefix string) []field {
 		name, opts, _ := strings.Cut(f.Tag.Get("yaml"), ",")
 		switch {
 		case opts == "inline":
-			out = append(out, fields(v.Field(i), prefix)...)
+			// As in Go, a field hides an inline one of the same name.
+			out = append(out, slices.DeleteFunc(fields(v.Field(i), prefix), func(inline field) bool {
+				return slices.ContainsFunc(out, func(own field) bool { return own.key == inline.key })
+			})...)
 		case name == "" || name == "-":
 		case f.Type.Kind() == reflect.Struct:
 			out = append(out, fields(v.Field(i), prefix+name+".")...)
@@ -396,10 +399,10 @@ func exact(from, to reflect.Value) (any, error) {
 		}
 	case to.Kind() == reflect.String:
 		if !isText {
-			return nil, fmt.Errorf("%v is not a text: put it in quotes", v)
+			return nil, errors.New("the value is not a text: put it in quotes") // it may be a secret
 		}
 		if strings.TrimSpace(text) != text {
-			return nil, fmt.Errorf("%q begins or ends with white space", text)
+			return nil, errors.New("the value begins or ends with white space")
 		}
 	case (to.CanInt() || to.CanFloat()) && isBool:
 		return nil, fmt.Errorf("%v is not a number", v)

@@ -101,7 +101,7 @@ func (p Program[C]) command(stdout, stderr io.Writer, environ func() []string) *
 	var path string
 	defaults := p.Defaults()
 	root := &cobra.Command{
-		Use: p.Name, Short: p.Short, Args: cobra.NoArgs, SilenceErrors: true, SilenceUsage: true,
+		Use: p.Name, Short: p.Short, Args: noArgs, SilenceErrors: true, SilenceUsage: true,
 		Long: fmt.Sprintf(`%[1]s.
 
 Settings come from --config, then from environment variables (%[2]sDATA_DIR for
@@ -116,7 +116,7 @@ unknown environment variables are ignored with a warning.`, p.Short, p.EnvPrefix
 		if repeated, ok := errors.AsType[*onceflag.RepeatedError](err); ok {
 			err = repeated // without the value, which may be a key
 		}
-		return badInput{err}
+		return badInput{withoutValue(err)}
 	})
 	flags := root.PersistentFlags()
 	flags.SortFlags = false
@@ -155,7 +155,7 @@ unknown environment variables are ignored with a warning.`, p.Short, p.EnvPrefix
 		return p.serve(cmd.Context(), s, path, stderr)
 	}
 	root.AddCommand(p.configCommands(read), p.healthCommand(readUnchecked), p.stopNowCommand(read), &cobra.Command{
-		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
+		Use: "version", Short: "Print the version", Args: noArgs,
 		Run: func(cmd *cobra.Command, _ []string) { fmt.Fprintln(stdout, Software()) },
 	})
 	return root
@@ -252,7 +252,7 @@ func (p Program[C]) configCommands(read func() (settings[C], error)) *cobra.Comm
 	parent := &cobra.Command{Use: "config", Short: "Check or print the settings that a start would use"}
 	parent.AddCommand(
 		&cobra.Command{
-			Use: "validate", Short: "Check the settings and the files that they name; exit code 2 if one is bad", Args: cobra.NoArgs,
+			Use: "validate", Short: "Check the settings and the files that they name; exit code 2 if one is bad", Args: noArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				s, err := read()
 				if err != nil {
@@ -272,7 +272,7 @@ func (p Program[C]) configCommands(read func() (settings[C], error)) *cobra.Comm
 			},
 		},
 		&cobra.Command{
-			Use: "print", Short: "Print the settings as YAML, with the defaults", Args: cobra.NoArgs,
+			Use: "print", Short: "Print the settings as YAML, with the defaults and without secrets", Args: noArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				s, err := read()
 				if err != nil {
@@ -307,7 +307,7 @@ func document(cfg any) (*yaml.Node, error) {
 			in = in.Content[len(in.Content)-1]
 		}
 		value := new(yaml.Node)
-		if err := value.Encode(f.value.Interface()); err != nil {
+		if err := value.Encode(f.shown()); err != nil {
 			return nil, err
 		}
 		in.Content = append(in.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: names[len(names)-1]}, value)
@@ -320,7 +320,7 @@ func document(cfg any) (*yaml.Node, error) {
 // container` has none, because its node has a file of its own.
 func (p Program[C]) healthCommand(read func() (settings[C], error)) *cobra.Command {
 	return &cobra.Command{
-		Use: "health", Short: "Ask the running server whether it serves; exit code 1 if it does not", Args: cobra.NoArgs,
+		Use: "health", Short: "Ask the running server whether it serves; exit code 1 if it does not", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := read()
 			if err != nil {

@@ -147,9 +147,9 @@ func (c *DockerConfig) validate(bad func(key string, err error)) {
 	if !filepath.IsAbs(c.DataDir) {
 		bad("docker.data_dir", fmt.Errorf("%q: want an absolute path", c.DataDir))
 	}
-	for _, v := range c.Env {
+	for i, v := range c.Env {
 		if name, _, ok := strings.Cut(v, "="); !ok || name == "" {
-			bad("docker.env", fmt.Errorf("%q: want NAME=VALUE", v))
+			bad("docker.env", fmt.Errorf("item %d: want NAME=VALUE", i+1)) // it may be a secret
 		}
 	}
 	if c.MemoryBytes != 0 && c.MemoryBytes < 64<<20 {

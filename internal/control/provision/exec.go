@@ -13,6 +13,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -176,7 +177,7 @@ func (t *tail) String() string {
 	if len(lines) == 0 {
 		return ""
 	}
-	text := strings.Join(lines[max(0, len(lines)-maxErrorLines):], "; ")
+	text := parse.HidePasswords(strings.Join(lines[max(0, len(lines)-maxErrorLines):], "; "))
 	return ": " + strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
 			return ' '

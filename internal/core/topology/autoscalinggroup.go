@@ -1,11 +1,13 @@
 package topology
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
 // AutoScalingGroup sets the bounds and targets for the number of data nodes.
@@ -32,6 +34,9 @@ func ofGroup(err error) error {
 func (t *Topology) CheckSettings(s Settings) (warnings []string, err error) {
 	if h := s.HealthChecks; h.Timeout > h.Interval {
 		return nil, fmt.Errorf("health_checks.timeout is %s: write health_checks.interval, which is %s, or less", h.Timeout, h.Interval)
+	}
+	if to := s.Backup.Target; to != t.Settings.Backup.Target && parse.HidePasswords(to) != to {
+		return nil, errors.New("backup.target contains a password, which every user could read: write s3://BUCKET/PREFIX, and give the nodes AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 	}
 	if to := s.Backup.Target; to != t.Settings.Backup.Target && to != "" && !filepath.IsAbs(to) && !strings.HasPrefix(to, "s3://") {
 		return nil, fmt.Errorf("backup.target is %s: want a path that begins with /, because every node opens it, or s3://BUCKET/PREFIX", to)

@@ -47,9 +47,9 @@ func (t *Topology) SeenBy(user string) *Topology {
 // OnlyFor returns what SeenBy returns while access is on.
 func (t *Topology) OnlyFor(user string) *Topology { return t.seen(t.Access.RightsOf(user)) }
 
-// WithoutAccess returns the topology without Access, as people may see it.
+// WithoutAccess returns the topology without Access and the tokens of links, as people may see it.
 func (t *Topology) WithoutAccess() *Topology {
-	if t.Access == nil {
+	if t.Access == nil && !slices.ContainsFunc(t.Links, func(l Link) bool { return l.Route.Token != "" }) {
 		return t
 	}
 	return t.seen(&UserRights{viewKey: seesAll})

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -54,7 +55,9 @@ func (s stamp) MarshalJSON() ([]byte, error) {
 // maxTextBytes bounds each text of a line. Clients choose some of them.
 const maxTextBytes = 256
 
+// shorten returns a text as the log may contain it.
 func shorten(s string) string {
+	s = parse.HidePasswords(s)
 	if len(s) <= maxTextBytes {
 		return s
 	}
