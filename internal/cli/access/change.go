@@ -69,7 +69,7 @@ func (c *accessChange) print(ctx context.Context, r *adminv1.ChangeAccessRequest
 		}
 		fmt.Fprint(w, c.next)
 		if t, err := c.cluster.Topology(ctx); err == nil && t.Settings.Access != topology.AccessOn {
-			fmt.Fprintf(w, "\nThe setting access is %s, so nobody is refused anything yet: see kvctl config set access=on\n", t.Settings.Access)
+			fmt.Fprintf(w, "\nThe setting access is %s, so permissions are not enforced yet: see kvctl config set access=on\n", t.Settings.Access)
 		}
 	})
 }

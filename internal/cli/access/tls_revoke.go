@@ -23,7 +23,7 @@ func TLSRevoke(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comm
 	cmd := &cobra.Command{
 		Use: "revoke FILE", Short: "Refuse a certificate before it expires",
 		Long: `Makes the cluster refuse a certificate, for example because its key was stolen. Connections that use
-it end at once. This has an effect while the setting access is on.
+it end at once, whatever the setting access is.
 
 If the file is lost, remove the user with kvctl user rm, or issue certificates of a new authority.
 --undo accepts a certificate again. It takes FILE, or a fingerprint that kvctl tls revoked lists.`,

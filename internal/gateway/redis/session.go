@@ -20,25 +20,25 @@ import (
 // version is that of the Redis whose commands and replies these are. Clients look at it to find out what they may use.
 const version = "7.0.15"
 
-// passwordOf returns what a client shows. A password alone is a token, and clients that always send a user call it default.
-func (c *call) passwordOf(user, password []byte) secure.Login {
-	if len(user) == 0 || string(user) == "default" && c.cfg.Topology().Access.User("default") == nil {
-		return secure.Login{Token: string(password)}
+// authenticate checks what a client shows. A password alone is a token, and clients that always send a user call it default.
+func (c *call) authenticate(user, password []byte) error {
+	switch {
+	case len(password) == 0: // the guard would take it for no login, and let the client in by its certificate
+		return secure.ErrBadLogin()
+	case len(user) == 0, string(user) == "default" && c.cfg.Topology().Access.User("default") == nil:
+		return c.logIn(secure.Login{Token: string(password)})
 	}
-	return secure.Login{User: string(user), Password: string(password)}
+	return c.logIn(secure.Login{User: string(user), Password: string(password)})
 }
 
 func auth(c *call) any {
-	var login secure.Login
 	switch len(c.args) {
 	case 2:
-		login = c.passwordOf(nil, c.args[1])
+		return okOr(c.authenticate(nil, c.args[1]))
 	case 3:
-		login = c.passwordOf(c.args[1], c.args[2])
-	default:
-		return errSyntax
+		return okOr(c.authenticate(c.args[1], c.args[2]))
 	}
-	return okOr(c.logIn(login))
+	return errSyntax
 }
 
 func hello(c *call) any {
@@ -56,7 +56,7 @@ func hello(c *call) any {
 	for i := 2; i < len(c.args); {
 		switch option := strings.ToLower(string(c.args[i])); {
 		case option == "auth" && i+2 < len(c.args):
-			if err := c.logIn(c.passwordOf(c.args[i+1], c.args[i+2])); err != nil {
+			if err := c.authenticate(c.args[i+1], c.args[i+2]); err != nil {
 				return errorReply(err)
 			}
 			i += 3

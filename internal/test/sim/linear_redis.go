@@ -44,7 +44,11 @@ func (c *redisClient) connect() bool {
 		return false
 	}
 	c.conn = resp.New(conn)
-	replies, _ := c.pipeline([]string{"auth", operatorToken}, []string{"select", linearSpace})
+	commands := [][]string{{"auth", operatorToken}, {"select", linearSpace}}
+	if !c.r.cfg.checksAccess() {
+		commands = commands[1:] // the token does not exist
+	}
+	replies, _ := c.pipeline(commands...)
 	return replies != nil
 }
 

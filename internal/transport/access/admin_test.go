@@ -95,7 +95,7 @@ func TestAdminPort(t *testing.T) {
 		}
 		return out
 	}
-	const profile = "/debug/pprof/cmdline"
+	const profile = "/debug/pprof/goroutine"
 	for _, tc := range []struct {
 		mode           topologyv1.AccessMode
 		user           string

@@ -30,7 +30,7 @@ type Caller struct {
 	// and the certificate counts.
 	shown *Who
 	// trusted is set if the caller gets in while access is off, because its connection has a certificate or there is no
-	// TLS. Unless access is on, such a caller may do everything.
+	// TLS. Unless access is on, such a caller may do everything, as long as the credentials that it has shown are valid.
 	trusted bool
 	// forwarded is set if a process makes the call for the user.
 	forwarded   bool
@@ -62,6 +62,8 @@ type cachedRights struct {
 	topology  *topology.Topology
 	namespace string
 	free      topology.Rights
+	// expires is when the caller's token does, or zero.
+	expires time.Time
 }
 
 // includes reports whether rights include all that are wanted. Nobody has what an unknown operation needs, which is 0.
@@ -74,24 +76,26 @@ func (g *Guard) identify(ctx context.Context, peerNow func() secure.Peer, login 
 	peer := peerNow()
 	c := &Caller{guard: g, peer: peerNow, trusted: peer.HasCertificate() || !peer.Encrypted, certificate: peer.Certificate}
 	c.last.Store(&cachedRights{})
-	if login == (secure.Login{}) || peer.Process {
+	if login == (secure.Login{}) {
 		return c
 	}
 	t := g.cfg.Topology()
-	who, err := c.logIn(ctx, accessOf(t), peer, login)
-	if err == nil || !g.isOff(t) || !c.trusted { // while access is off, the certificate is enough
-		c.shown, c.badLogin = &who, err
+	who, err := c.logIn(ctx, t, peer, login)
+	c.shown, c.badLogin = &who, err
+	if peer.Process && c.authorization(t).err == nil {
+		c.shown = nil // a process stays a process, unless it shows a wrong token or password
 	}
 	return c
 }
 
-// logIn checks a token or password, and returns whose it is.
-func (c *Caller) logIn(ctx context.Context, a *topology.Access, peer secure.Peer, login secure.Login) (Who, error) {
-	who := Who{Address: peer.Address, User: login.User, By: ByPassword}
+// logIn checks a token or password, and returns whose it is. A name that no user has is left out, so that it reaches no log: it is
+// often a token or password that was entered in the wrong field.
+func (c *Caller) logIn(ctx context.Context, t *topology.Topology, peer secure.Peer, login secure.Login) (Who, error) {
+	a, who := accessOf(t), Who{Address: peer.Address, By: ByPassword}
 	if login.Token != "" {
 		who.By = ByToken
 	}
-	if !peer.Encrypted {
+	if !peer.Encrypted && !peer.Process && isOn(t) {
 		return who, kverror.Errorf(codes.Unauthenticated, kverror.ReasonBadCredentials,
 			"a token or password came in plain text, where others can read it: use TLS, and replace the token or password")
 	}
@@ -103,7 +107,7 @@ func (c *Caller) logIn(ctx context.Context, a *topology.Access, peer secure.Peer
 		return who, nil
 	}
 	if u := a.User(login.User); u != nil {
-		c.password = u.PasswordHash
+		who.User, c.password = u.Name, u.PasswordHash
 	}
 	return who, c.guard.passwords.Check(ctx, peer.Address, login.User, login.Password, c.password)
 }
@@ -163,7 +167,7 @@ func (c *Caller) authorize(a *topology.Access, s *authorization) error {
 		}
 	}
 	if a.User(s.who.User) == nil {
-		return errNotKnown(s.who.User)
+		return errNotKnown(a, s.who.User)
 	}
 	s.rights = a.RightsOf(s.who.User)
 	return nil
@@ -205,12 +209,27 @@ func (c *Caller) allowed(t *topology.Topology, n need, namespace string) error {
 
 // enforced reports whether the caller is refused what it may not do. Otherwise that is only counted.
 func (c *Caller) enforced(t *topology.Topology) bool {
-	return !c.trusted || t != nil && t.Settings.Access == topology.AccessOn
+	return !c.trusted || isOn(t) || c.hasBadCredentials(t)
+}
+
+func isOn(t *topology.Topology) bool { return t != nil && t.Settings.Access == topology.AccessOn }
+
+// hasBadCredentials reports whether the caller has shown a revoked certificate, or a token or password that is not valid. Such a
+// caller is refused whatever the setting access is.
+func (c *Caller) hasBadCredentials(t *topology.Topology) bool {
+	if accessOf(t).Revoked(c.certificate) {
+		return true
+	}
+	if c.shown == nil {
+		return false
+	}
+	err := c.authorization(t).err
+	return err != nil && kverror.AsError(err).Reason != kverror.ReasonNotKnown
 }
 
 // Free reports whether the caller may do everything by a topology, and nothing of it is noted. It costs nothing, so it can
 // be asked for every frame of calls.
-func (c *Caller) Free(t *topology.Topology) bool { return c.trusted && c.guard.idle.Load() == t }
+func (c *Caller) Free(t *topology.Topology) bool { return c.guard.idle.Load() == t && !c.enforced(t) }
 
 // Begin checks a call of a session by the topology in use. If done is not nil, it must be called with the outcome. An error
 // with the reason EPOCH_AHEAD means that the client has a newer topology, by which it may have the right: fetch that topology,
@@ -220,7 +239,9 @@ func (c *Caller) Begin(t *topology.Topology, call *kvv1.SessionCall) (done func(
 	if r == nil {
 		return nil, nil
 	}
-	if a := c.last.Load(); a.topology == t && includes(a.free, want) && a.namespace == r.GetNamespace() {
+	a := c.last.Load()
+	valid := a.topology == t && (a.expires.IsZero() || time.Now().Before(a.expires))
+	if valid && includes(a.free, want) && a.namespace == r.GetNamespace() {
 		return nil, nil
 	}
 	return c.begin(t, method, r, want)
@@ -236,7 +257,7 @@ func (c *Caller) begin(t *topology.Topology, method string, r request, want topo
 	if !c.guard.isOff(t) || !c.trusted {
 		rights = c.rights(t, u.namespace)
 	}
-	c.last.Store(&cachedRights{t, u.namespace, rights &^ noted})
+	c.last.Store(&cachedRights{t, u.namespace, rights &^ noted, c.authorization(t).expires})
 	if noted&want == 0 {
 		return nil, nil
 	}
@@ -367,11 +388,21 @@ func clip(name string) string {
 	return strings.ToValidUTF8(name, "\uFFFD")
 }
 
-func errNotKnown(user string) error {
+// errNeedlessLogin is for a wrong token or password of a client that would get in without any.
+func errNeedlessLogin() error {
+	return kverror.Errorf(codes.Unauthenticated, kverror.ReasonBadCredentials,
+		"the token or password is wrong, and this cluster needs none: remove it from the client, or create it with kvctl user password or kvctl user token add")
+}
+
+func errNotKnown(a *topology.Access, user string) error {
 	if user == "" {
 		return kverror.Errorf(codes.Unauthenticated, kverror.ReasonNotKnown, "the cluster does not know who you are: use a certificate, a token or a password")
 	}
 	user = clip(user)
+	if len(a.Users()) == 0 {
+		return kverror.Errorf(codes.Unauthenticated, kverror.ReasonNotKnown,
+			"the cluster does not know user %s, and has no users yet: with the certificate of a node, run kvctl user add %[2]s and kvctl user grant %[2]s read,write,report,manage,operate -n '*'", user, parse.ShellWord(user))
+	}
 	return kverror.Errorf(codes.Unauthenticated, kverror.ReasonNotKnown, "the cluster does not know user %s: an operator can add the user with kvctl user add %s", user, parse.ShellWord(user))
 }
 

@@ -94,10 +94,7 @@ func (g *Guard) Follow(t *topology.Topology) {
 	}
 	if g.cfg.Security != nil {
 		g.cfg.Security.CheckAccess(topologyv1.AccessMode(t.Settings.Access))
-		g.cfg.Security.Refuse(nil)
-		if t.Settings.Access == topology.AccessOn && len(t.Access.RevokedCertificates()) > 0 {
-			g.cfg.Security.Refuse(t.Access.Revoked)
-		}
+		g.cfg.Security.Refuse(t.Access.Revoked)
 	}
 	for s := range g.mu.streams {
 		s.recheck(t)
@@ -126,7 +123,7 @@ func (u use) epoch() uint64 {
 
 // check returns why a call is refused, or nil. It notes refusals.
 func (g *Guard) check(c *Caller, t *topology.Topology, n need, u use) error {
-	if g.isOff(t) && c.trusted {
+	if g.isOff(t) && !c.enforced(t) {
 		return nil
 	}
 	err := c.allowed(t, n, u.namespace)
@@ -138,6 +135,8 @@ func (g *Guard) check(c *Caller, t *topology.Topology, n need, u use) error {
 		return nil
 	case t != nil && u.epoch() > t.Epoch:
 		return errEpochAhead(t.Epoch, u.epoch())
+	case c.trusted && !isOn(t) && kverror.AsError(err).Message == kverror.AsError(secure.ErrBadLogin()).Message:
+		err = errNeedlessLogin()
 	}
 	g.refuse(c, n, u, err)
 	return err
@@ -220,7 +219,9 @@ func (g *Guard) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	n, passesOn := needs[info.FullMethod], isForwarded(info.FullMethod)
 	n.right |= furtherRights(request)
 	if idle := g.idle.Load(); idle != nil && idle == t && !passesOn && !n.changes {
-		if p := rpc.PeerOf(ctx); !p.Encrypted || p.HasCertificate() && (p.Process || !p.ExpiresSoon(time.Now())) {
+		p := rpc.PeerOf(ctx)
+		certified := p.HasCertificate() && !t.Access.Revoked(p.Certificate) && (p.Process || !p.ExpiresSoon(time.Now()))
+		if (certified || !p.Encrypted) && secure.LoginOf(ctx) == (secure.Login{}) {
 			return next(ctx, request)
 		}
 	}

@@ -186,7 +186,7 @@ func TestRights(t *testing.T) {
 func TestAnyBytesAsNames(t *testing.T) {
 	c := newCluster(t, warn)
 	for _, user := range []string{"\xff", "x" + strings.Repeat("ä", 100), "x; y"} {
-		if err := c.identify(certified("reader"), secure.Login{User: user, Password: "x"}).May(c.now.Load(), "shop", topology.Write); err != nil {
+		if err := c.identify(certified(user), secure.Login{}).May(c.now.Load(), "shop", topology.Write); err != nil {
 			t.Errorf("user %q: %v", user, err)
 		}
 	}
@@ -232,7 +232,7 @@ func TestCredentials(t *testing.T) {
 		{"a password", bare, secure.Login{User: "operator", Password: "right"}, "operator", ""},
 		{"a wrong password", bare, secure.Login{User: "operator", Password: "wrong"}, "operator", kverror.ReasonBadCredentials},
 		{"a user without a password", bare, secure.Login{User: "reader"}, "reader", kverror.ReasonBadCredentials},
-		{"a user who does not exist", bare, secure.Login{User: "x", Password: "right"}, "x", kverror.ReasonBadCredentials},
+		{"a user who does not exist", bare, secure.Login{User: "x", Password: "right"}, "", kverror.ReasonBadCredentials},
 		{"a token in plain text", plain, secure.Login{Token: "t1"}, "", kverror.ReasonBadCredentials},
 		{"a certificate", certified("writer2"), secure.Login{}, "writer2", kverror.ReasonNotKnown},
 		{"a revoked one", revoked, secure.Login{}, "writer", kverror.ReasonBadCredentials},
@@ -257,13 +257,13 @@ func TestCredentials(t *testing.T) {
 	}
 }
 
-// Unless access is on, nothing is refused that gets in today. What would be refused is counted.
+// Unless access is on, nothing is refused for lack of a permission. What would be refused is counted.
 func TestLenience(t *testing.T) {
 	for _, mode := range []topologyv1.AccessMode{off, warn} {
 		c := newCluster(t, mode)
 		bare := secure.Peer{Address: "10.0.0.9:1", Encrypted: true}
 		for _, p := range []secure.Peer{certified("stranger"), certified("reader"), {Address: "10.0.0.9:1"}} {
-			for _, l := range []secure.Login{{}, {Token: "wrong"}} {
+			for _, l := range []secure.Login{{}, {Token: "t1"}} {
 				caller := c.identify(p, l)
 				if err := caller.May(c.now.Load(), "payroll", topology.Write); err != nil {
 					t.Errorf("%s: %s is refused: %v", mode, caller.Who(), err)

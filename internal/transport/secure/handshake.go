@@ -55,13 +55,15 @@ func (s *TLS) Client(ctx context.Context, conn net.Conn, address string) (net.Co
 func (s *TLS) client(ctx context.Context, conn net.Conn, address, name string, config *tls.Config) (*tls.Conn, error) {
 	config = config.Clone()
 	config.ServerName = HostIn(name)
-	secure := tls.Client(conn, config)
+	revocable := s.revocable(conn)
+	secure := tls.Client(revocable, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		return secure, s.tlsError(address, err)
 	}
 	if _, kind := s.nameOf(secure.ConnectionState()); s.accessOn() && kind != ofProcess {
 		return secure, &kverror.ConnectError{Sentence: notAProcess(address)}
 	}
+	revocable.watch(secure.ConnectionState())
 	if s.isRevoked(secure.ConnectionState()) {
 		return secure, &kverror.ConnectError{Sentence: wasRevoked(address)}
 	}
@@ -146,10 +148,13 @@ func (s *TLS) Begin(raw net.Conn, protocols ...string) (net.Conn, error) {
 	}
 	config := s.config().Clone()
 	config.ClientAuth, config.NextProtos = tls.VerifyClientCertIfGiven, protocols
-	secure := tls.Server(conn, config)
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
-	return secure, s.accept(ctx, secure, conn)
+	revocable := s.revocable(conn)
+	secure := tls.Server(revocable, config)
+	err := s.accept(ctx, secure, conn)
+	revocable.watch(secure.ConnectionState())
+	return secure, err
 }
 
 // accept makes the server's side of the handshake, and logs a failure. It does not log clients that only

@@ -208,7 +208,7 @@ func (p *Passwords) paused(at userAt) error {
 	if left <= 0 {
 		return nil
 	}
-	e := kverror.Errorf(codes.Unauthenticated, kverror.ReasonBadCredentials, "too many wrong passwords for user %q from %s: try again in %s", at.user, at.host, left.Round(time.Second)+time.Second)
+	e := kverror.Errorf(codes.Unauthenticated, kverror.ReasonBadCredentials, "too many wrong passwords for this user from %s: try again in %s", at.host, left.Round(time.Second)+time.Second)
 	e.RetryAfter = left
 	return e
 }

@@ -79,18 +79,6 @@ func FixedTLS(config *tls.Config) *TLS { return &TLS{fixed: config} }
 // nodes and orchestrators.
 func (s *TLS) CheckAccess(mode topologyv1.AccessMode) { s.access.Store(int32(mode)) }
 
-// Refuse says which certificates are refused between processes although their authority has signed them, given the SHA-256
-// of a certificate. Nil: none.
-func (s *TLS) Refuse(revoked func(certificate [sha256.Size]byte) bool) {
-	s.revoked.Store(&revoked)
-}
-
-// isRevoked reports whether the other end of a connection has shown a certificate that is to be refused.
-func (s *TLS) isRevoked(state tls.ConnectionState) bool {
-	revoked := s.revoked.Load()
-	return revoked != nil && *revoked != nil && len(state.PeerCertificates) > 0 && (*revoked)(sha256.Sum256(state.PeerCertificates[0].Raw))
-}
-
 // accessOn reports whether the cluster refuses what users may not do.
 func (s *TLS) accessOn() bool {
 	return topologyv1.AccessMode(s.access.Load()) == topologyv1.AccessMode_ACCESS_MODE_ON
