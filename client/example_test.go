@@ -12,7 +12,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -123,9 +122,6 @@ func clusterWith(files secure.TLSFiles) (stop func()) {
 	oc.Bootstrap.FoundingNodes, oc.Bootstrap.Vnodes = 1, 16
 	oc.ElectionTimeout = 100 * time.Millisecond
 	oc.Logger, oc.Fatal, oc.TLS = logger, fatal, files
-	if files != (secure.TLSFiles{}) {
-		oc.Bootstrap.Settings.Access = topology.AccessOn
-	}
 	o, err := orchestrator.Start(oc)
 	if err != nil {
 		log.Fatal(err)

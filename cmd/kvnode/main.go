@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 	"github.com/kvasirdb/kvasir/internal/sys/directio"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/wan"
 )
@@ -59,7 +60,7 @@ func main() {
 			c.Logger, c.Software, c.Fatal, c.Restart = h.Logger, h.Software, h.Fatal, h.Restart
 			c.Background, c.DiskWaits, c.ProbeDirectReads = h.Background, h.DiskWaits, directio.Probe
 			c.Config.Console = h.AdminPages(c.Settings.For(console.Process{
-				Name: c.Name, Listen: c.Listen, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
+				Name: c.Name, Listen: c.Listen, Address: c.Advertise, AdminListen: c.AdminListen, AdminAddress: c.AdminAdvertise, TLS: c.TLS, AdminTLS: admin.HasTLS(c.AdminTLS, c.TLS),
 			}))
 			c.Seams.Dial = wan.Dialer(os.Getenv)
 			process.MakePrivate(c.DataDir, h.Logger)

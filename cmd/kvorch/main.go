@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/wan"
 )
@@ -67,7 +68,7 @@ func main() {
 			}
 			self, _ := c.Self()
 			c.Config.Console = h.AdminPages(c.Settings.For(console.Process{
-				Name: c.Name, Address: self.Address, AdminListen: c.AdminListen, AdminAddress: self.AdminAddress, TLS: c.TLS, AdminTLS: c.AdminTLS == "on",
+				Name: c.Name, Address: self.Address, AdminListen: c.AdminListen, AdminAddress: self.AdminAddress, TLS: c.TLS, AdminTLS: admin.HasTLS(c.AdminTLS, c.TLS),
 				Orchestrator: true,
 			}))
 			c.Seams.Dial = wan.Dialer(os.Getenv)

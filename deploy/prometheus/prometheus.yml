@@ -17,5 +17,5 @@ scrape_configs:
     # The labels cluster, role (orchestrator, data, reporting), name and zone come with the
     # targets.
     #
-    # With admin_tls, the addresses above begin with https, and this job and each address need
+    # With TLS, the addresses above begin with https, and this job and each address need
     # the lines that docs/operate/monitoring.md shows.

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/view"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -33,7 +34,8 @@ free disk space, a correct clock and all their records.
 The output also names the nodes with a problem, and nodes that hold no data yet, with the command
 that gives them some. Namespaces with the same result share a line. If other machines can connect to
 a process without TLS, the output names that process. It also says if regular backups fail or are
-overdue, if a certificate or token expires soon, if requests are slow or aborted, and if a namespace
+overdue, if a cluster with TLS does not enforce permissions,
+if a certificate or token expires soon, if requests are slow or aborted, and if a namespace
 is near its limits or full; the exit code does not depend on that.
 The command works even if no orchestrator is running.`,
 		Example: `  kvctl health
@@ -53,6 +55,11 @@ func checkHealth(ctx context.Context, term *terminal.Terminal, cluster *connect.
 	}
 	d := v.Assess()
 	d.BackupProblems = backupProblems(ctx, cluster, v)
+	at, err := cluster.Resolve()
+	if err != nil {
+		return err
+	}
+	d.AccessUnchecked = at.TLS.CA != "" && v.Topology.Settings.Access != topology.AccessOn
 	if err := term.Print(d, func(w io.Writer) { d.Write(w, term.StdoutIsTerminal) }); err != nil {
 		return err
 	}

@@ -70,7 +70,7 @@ type Config struct {
 	UnaskedLabels  string        `yaml:"unasked_labels,omitempty" onoff:"true" help:"whether older clients get labels in the place of collections, which they may take for values: on, or off for an error; by default only their backups fail"`
 	// TLS names three PEM files, or none. It protects gRPC and Raft. Gossip is protected by GossipKey.
 	TLS           secure.TLSFiles `yaml:"tls"`
-	AdminTLS      string          `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: everybody gets everything"`
+	AdminTLS      string          `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it asks nobody; auto: on if the process has TLS"`
 	BackupKeyFile string          `yaml:"backup_key_file,omitempty" help:"file with the key of kvctl backup key, by which regular backups are encrypted; the same on every node"`
 	GossipKey     string          `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
 
@@ -129,7 +129,7 @@ type Seams struct {
 // Defaults returns a configuration with every default filled in.
 func Defaults() Config {
 	return Config{
-		Zone: "default", Role: topology.Data.String(), AdminTLS: "off", ReadyWhen: readyWhenServing, OnRemoved: onRemovedExit,
+		Zone: "default", Role: topology.Data.String(), AdminTLS: "auto", ReadyWhen: readyWhenServing, OnRemoved: onRemovedExit,
 		Listen: "0.0.0.0:7400", AdminListen: "0.0.0.0:7401", GossipListen: "0.0.0.0:7402",
 		CacheBytes: 128 << 20, RecordCacheBytes: 128 << 20, MemTableBytes: 32 << 20,
 		ScrubCycle: 7 * 24 * time.Hour, ScrubBytesPerSecond: 4 << 20,
@@ -214,7 +214,7 @@ func (c *Config) Validate() error {
 // ReachedAt returns the addresses at which TLS connections reach the node.
 // REQUIRES: Complete was called.
 func (c *Config) ReachedAt() []string {
-	if c.AdminTLS == "on" {
+	if admin.HasTLS(c.AdminTLS, c.TLS) {
 		return []string{c.Advertise, c.AdminAdvertise}
 	}
 	return []string{c.Advertise}
@@ -241,7 +241,9 @@ func (c Config) hash() uint64 {
 	if c.GossipKey != "" {
 		c.GossipKey = "set"
 	}
-	if c.AdminTLS == "off" {
+	if admin.HasTLS(c.AdminTLS, c.TLS) {
+		c.AdminTLS = "on"
+	} else {
 		c.AdminTLS = "" // as on nodes of versions that do not have it
 	}
 	if c.TLS != (secure.TLSFiles{}) {

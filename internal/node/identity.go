@@ -121,6 +121,12 @@ func isRejected(err error) bool {
 	return false
 }
 
+// isNotAllowed reports whether an orchestrator took the node for a user.
+func isNotAllowed(err error) bool {
+	reason := kverror.AsError(err).Reason
+	return reason == kverror.ReasonNotKnown || reason == kverror.ReasonNotAllowed
+}
+
 // isRemoved reports whether the cluster no longer accepts this data directory. Other refusals do not mean
 // that: they may come from an orchestrator of another cluster.
 func isRemoved(err error) bool { return kverror.AsError(err).Reason == "NODE_REMOVED" }
@@ -151,6 +157,8 @@ func (n *Node) registerAtStart(ctx context.Context) (registered bool, objection 
 			continue
 		case isRejected(err):
 			return false, "", fmt.Errorf("the orchestrators rejected node %s: %w", n.cfg.Name, err)
+		case n.id.Incarnation == 0 && isNotAllowed(err) && n.transport.NotAProcess() != "":
+			return false, "", fmt.Errorf("the orchestrators rejected node %s, because the cluster checks permissions, and %s", n.cfg.Name, n.transport.NotAProcess())
 		case n.id.Incarnation != 0 && !rejected:
 			n.cfg.Logger.Warn("no orchestrator answers: starting with the topology on disk", "reason", err)
 			return false, "", nil

@@ -250,7 +250,7 @@ func (n *Node) open(ctx, run context.Context) error {
 	if n.cfg.Console != nil {
 		server.Console = n.cfg.Console(n.guard, n.transport)
 	}
-	if n.cfg.AdminTLS == "on" {
+	if admin.HasTLS(n.cfg.AdminTLS, n.cfg.TLS) {
 		server.Admit = n.guard.Admit
 	}
 	n.workers.Go(func() {

@@ -26,6 +26,7 @@ type secureCluster struct {
 	address, redis string
 }
 
+// startSecureCluster starts a cluster with access off, so that any certificate will do.
 func startSecureCluster(t testing.TB, files secure.TLSFiles, nodes int) *secureCluster {
 	t.Helper()
 	const gossipKey = "MDEyMzQ1Njc4OWFiY2RlZg=="
@@ -46,7 +47,7 @@ func startSecureCluster(t testing.TB, files secure.TLSFiles, nodes int) *secureC
 		cfg := orchestrator.Defaults()
 		cfg.Name, cfg.DataDir, cfg.Peers = p.Name, filepath.Join(t.TempDir(), p.Name), peers
 		cfg.Listen, cfg.AdminListen, cfg.GossipListen, cfg.RaftListen = p.Address, p.AdminAddress, p.GossipAddress, p.RaftAddress
-		cfg.Bootstrap.FoundingNodes, cfg.Bootstrap.Vnodes = nodes, 16
+		cfg.Bootstrap.FoundingNodes, cfg.Bootstrap.Vnodes, cfg.Bootstrap.Access = nodes, 16, "off"
 		cfg.ElectionTimeout = 200 * time.Millisecond
 		cfg.TLS, cfg.GossipKey, cfg.Logger, cfg.Fatal = files, gossipKey, logger, fatal
 		o, err := orchestrator.Start(cfg)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -109,7 +110,7 @@ func (p peer) check(ctx context.Context, transport rpc.Transport) error {
 	return nil
 }
 
-// ask sends a request to an admin port. If the port refuses it, as it does with admin_tls, ask repeats it with TLS.
+// ask sends a request to an admin port. If the port refuses it or withholds the answer, as it does with admin_tls, ask repeats it with TLS.
 func ask(ctx context.Context, transport rpc.Transport, method, address, path string) (status int, text string, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -134,7 +135,9 @@ func ask(ctx context.Context, transport rpc.Transport, method, address, path str
 		if err := errors.Join(err, reply.Body.Close()); err != nil {
 			return 0, "", err
 		}
-		if status, text = reply.StatusCode, strings.TrimSpace(string(body)); status != http.StatusForbidden || !transport.Security.Encrypts() {
+		status, text = reply.StatusCode, strings.TrimSpace(string(body))
+		withheld := status == http.StatusForbidden || text == admin.NotReady
+		if !withheld || !transport.Security.Encrypts() {
 			break
 		}
 	}

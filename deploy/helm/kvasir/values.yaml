@@ -107,6 +107,8 @@ networkPolicy:
 monitoring:
   # A ServiceMonitor for the Prometheus operator.
   enabled: false
+  # With TLS: the Secret whose key token has the access token of a user for Prometheus.
+  tokenSecret: ""
   # Labels by which your Prometheus finds it, and the alerts.
   labels: {}
   # Alerts for a PrometheusRule: --set-file monitoring.alerts=deploy/prometheus/alerts.yml.

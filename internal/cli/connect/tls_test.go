@@ -24,7 +24,7 @@ func TestTLS(t *testing.T) {
 	clitest.SaveContext(t, dir, "secret", connect.Context{Endpoints: []string{endpoint}, TLS: files})
 	clitest.Run(t, at, "put", "k", "v").Want(t, 0)
 	clitest.Run(t, at, "namespace", "ls").Want(t, 0, "default")
-	clitest.Run(t, at, "health").Want(t, 0, "ok")
+	clitest.Run(t, at, "health").Want(t, 0, "ok", "every client with a certificate may do everything")
 	clitest.Run(t, at, "put", "k", "v", "--endpoints", endpoint, "--timeout", "1s").Want(t, 4, endpoint+" wants TLS", "--tls-cert")
 	clitest.Run(t, at, "put", "k", "v", "--endpoints", endpoint, "--context", "secret").Want(t, 0)
 

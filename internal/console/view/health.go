@@ -36,6 +36,8 @@ type HealthDoc struct {
 	Spares []string `json:"spares"`
 	// PlainText are the processes to which other machines can connect without TLS.
 	PlainText []string `json:"plain_text"`
+	// AccessUnchecked is set if the cluster has TLS, but does not enforce permissions. It does not change the status.
+	AccessUnchecked bool `json:"access_unchecked,omitempty"`
 	// ExpiringLogins are the certificates and tokens of users that expire soon. They do not change the status.
 	ExpiringLogins []expiringDoc `json:"expiring_logins"`
 	// ExpiringProcesses are the same for nodes and orchestrators.
@@ -254,6 +256,9 @@ func (d *HealthDoc) Advice() []string {
 	if len(d.PlainText) > 0 {
 		out = append(out, fmt.Sprintf("other machines can connect without TLS to %s: "+
 			"set tls.cert, tls.key and tls.ca there, or let only trusted machines reach them", strings.Join(d.PlainText, ", ")))
+	}
+	if d.AccessUnchecked {
+		out = append(out, "the setting access is not on, so every client with a certificate may do everything: see \"An existing cluster\" in docs/operate/access.md")
 	}
 	out = append(out, display.Convert(d.ExpiringProcesses, expiringProcessDoc.String)...)
 	return slices.Concat(out, display.Convert(d.ExpiringLogins, expiringDoc.String), display.Convert(d.LargePartitions, largePartitionDoc.String),

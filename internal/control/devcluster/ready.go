@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -67,7 +69,10 @@ func (c *Cluster) WaitReady(ctx context.Context, names ...string) error {
 	}
 	waiting := slices.Clone(all)
 	var removed []string
-	httpClient := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, Proxy: nil}, Timeout: readyReplyTimeout}
+	httpClient, err := c.readinessClient()
+	if err != nil {
+		return err
+	}
 	deadline := time.NewTimer(c.opts.ReadyTimeout)
 	defer deadline.Stop()
 	tick := time.NewTicker(2 * pollEvery)
@@ -107,6 +112,27 @@ func (c *Cluster) WaitReady(ctx context.Context, names ...string) error {
 			return c.startError(first, false, reason)
 		}
 	}
+}
+
+// readinessClient returns a client for the admin ports. Those of a secure cluster tell only operators why they are not ready, so
+// the client has TLS beneath its HTTP, with the certificate of an orchestrator.
+func (c *Cluster) readinessClient() (*http.Client, error) {
+	files, err := c.orchestratorFiles()
+	if err != nil {
+		return nil, err
+	}
+	security, err := files.Open(slog.New(slog.DiscardHandler))
+	if err != nil {
+		return nil, err
+	}
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return security.Client(ctx, conn, address)
+	}
+	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}, Timeout: readyReplyTimeout}, nil
 }
 
 // removedText says what happened to a node that was replaced while it was down, and how to use it again.

@@ -94,9 +94,17 @@ func (c *Cluster) Credentials() (administrator, orchestrator secure.TLSFiles, er
 		return administrator, orchestrator, nil
 	}
 	if administrator, err = certificate(c.dir, authority.Client, Administrator); err == nil {
-		orchestrator, err = certificate(c.dir, authority.Node, "orch1")
+		orchestrator, err = c.orchestratorFiles()
 	}
 	return administrator, orchestrator, err
+}
+
+// orchestratorFiles returns the files of an orchestrator, or zero unless the cluster is secure.
+func (c *Cluster) orchestratorFiles() (secure.TLSFiles, error) {
+	if !c.settings.Secure {
+		return secure.TLSFiles{}, nil
+	}
+	return certificate(c.dir, authority.Node, "orch1")
 }
 
 // OwnsCertificate reports whether a certificate is that of the administrator of a development cluster, maybe of one that was

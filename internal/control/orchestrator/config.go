@@ -43,6 +43,8 @@ type Bootstrap struct {
 	// Administrator and AppTokenSHA256, unless they are "", give the cluster its first users.
 	Administrator  string `yaml:"administrator" help:"first user, who may do everything"`
 	AppTokenSHA256 string `yaml:"app_token_sha256" help:"hash, in hex, of a token for a first user app, who may read and write namespace default"`
+	// Access takes the place of Settings.Access, because its default depends on TLS: auto, off, warn or on. Default auto.
+	Access string `yaml:"access" onoff:"true" help:"whether users need permissions: off, on, or warn, which only logs what would be refused; auto: on if the orchestrator has TLS"`
 	// Settings are the first settings of the cluster. In files they are beside the keys above. Without
 	// min_capacity and max_capacity, which is the default, there is no auto-scaling group.
 	Settings topology.Settings `yaml:",inline"`
@@ -76,8 +78,8 @@ type Config struct {
 	// TLS names PEM files: all three or none. It protects gRPC and Raft. Gossip has a key of its
 	// own.
 	TLS secure.TLSFiles `yaml:"tls"`
-	// AdminTLS is on or off. Default off.
-	AdminTLS string `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: everybody gets everything"`
+	// AdminTLS is auto, on or off. Default auto.
+	AdminTLS string `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it asks nobody; auto: on if the process has TLS"`
 	// GossipKey encrypts gossip: 16, 24 or 32 bytes in base64, the same on all processes.
 	GossipKey string `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
 
@@ -126,18 +128,18 @@ func Defaults() Config {
 	first.AutoScalingGroup.MinCapacity, first.AutoScalingGroup.MaxCapacity = 0, 0
 	return Config{
 		Listen: "0.0.0.0:7390", AdminListen: "0.0.0.0:7391", GossipListen: "0.0.0.0:7392", RaftListen: "0.0.0.0:7393",
-		ElectionTimeout: time.Second, Provision: provision.Defaults(), AdminTLS: "off",
-		Bootstrap: Bootstrap{FoundingNodes: 3, Vnodes: ring.DefaultVnodes, Settings: first},
+		ElectionTimeout: time.Second, Provision: provision.Defaults(), AdminTLS: "auto",
+		Bootstrap: Bootstrap{FoundingNodes: 3, Vnodes: ring.DefaultVnodes, Access: accessAuto, Settings: first},
 	}
 }
 
-// settings returns the initial settings of the cluster. Errors name the key.
-func (b Bootstrap) settings() (topology.Settings, error) {
-	s := b.Settings
+// firstSettings returns the initial settings of the cluster. Errors name the key.
+func (c *Config) firstSettings() (topology.Settings, error) {
+	b, s := c.Bootstrap, c.Bootstrap.Settings
 	if g := s.AutoScalingGroup; g.MinCapacity == 0 && g.MaxCapacity == 0 {
 		s.AutoScalingGroup = topology.AutoScalingGroup{}
 	}
-	s, err := s.With(nil)
+	s, err := s.With(map[string]string{"access": c.firstAccess()})
 	if err != nil {
 		return s, err
 	}
@@ -153,7 +155,7 @@ func (c *Config) Addresses() []string {
 // ReachedAt are the addresses at which TLS connections reach this orchestrator.
 func (c *Config) ReachedAt() []string {
 	self, _ := c.Self()
-	if c.AdminTLS == "on" {
+	if admin.HasTLS(c.AdminTLS, c.TLS) {
 		return []string{self.Address, self.RaftAddress, self.AdminAddress}
 	}
 	return []string{self.Address, self.RaftAddress}
@@ -212,7 +214,7 @@ func (c *Config) Validate() error {
 		bad("bootstrap.vnodes", ring.CheckVnodes(uint32(q)))
 	}
 	bad("bootstrap", c.Bootstrap.checkUsers())
-	s, err := c.Bootstrap.settings()
+	s, err := c.firstSettings()
 	bad("bootstrap", err)
 	if s.Access == topology.AccessOn && c.TLS == (secure.TLSFiles{}) {
 		bad("bootstrap.access", errors.New("on needs tls: without certificates no process would let another one in"))

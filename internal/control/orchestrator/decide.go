@@ -55,7 +55,7 @@ func command(t *topology.Topology, subject, name, what string, ms ...*topologyv1
 }
 
 func found(cfg *Config, id string) (*topologyv1.Command, error) {
-	settings, err := cfg.Bootstrap.settings()
+	settings, err := cfg.firstSettings()
 	if err != nil {
 		return nil, err
 	}

@@ -240,14 +240,15 @@ func group(least, most int) topology.AutoScalingGroup {
 
 // What a cluster begins with by default are the default settings.
 func TestBootstrapSettings(t *testing.T) {
-	b := Defaults().Bootstrap
-	s, err := b.settings()
+	cfg := Defaults()
+	b := &cfg.Bootstrap
+	s, err := cfg.firstSettings()
 	s.Version = 1
 	if err != nil || s != topology.DefaultSettings() {
 		t.Errorf("%+v, %v", s, err)
 	}
 	b.Settings.AutoScalingGroup, b.Settings.Join, b.Settings.Rebalance.Policy = group(3, 12), topology.JoinManual, topology.RebalanceAuto
-	if s, err = b.settings(); err != nil || s.AutoScalingGroup != topology.DefaultGroup() || s.JoinsAuto() || s.Rebalance.Policy != topology.RebalanceAuto {
+	if s, err = cfg.firstSettings(); err != nil || s.AutoScalingGroup != topology.DefaultGroup() || s.JoinsAuto() || s.Rebalance.Policy != topology.RebalanceAuto {
 		t.Errorf("%+v, %v", s, err)
 	}
 }
@@ -266,7 +267,7 @@ func TestValidate(t *testing.T) {
 		"bootstrap.vnodes":                   func(c *Config) { c.Bootstrap.Vnodes = 100 },
 		"redis.database_0":                   func(c *Config) { c.Bootstrap.Settings.Database0 = "default" },
 		"backup.target":                      func(c *Config) { c.Bootstrap.Settings.Backup.Target = "backups" },
-		"bootstrap.access":                   func(c *Config) { c.Bootstrap.Settings.Access = topology.AccessOn },
+		"bootstrap.access":                   func(c *Config) { c.Bootstrap.Access = "on" },
 		"health_checks.interval":             func(c *Config) { c.Bootstrap.Settings.HealthChecks.Interval = 0 },
 		"health_checks.timeout":              func(c *Config) { c.Bootstrap.Settings.HealthChecks.Timeout = time.Hour },
 		"health_checks.healthy_thres":        func(c *Config) { c.Bootstrap.Settings.HealthChecks.HealthyThreshold = 0 },

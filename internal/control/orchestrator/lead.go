@@ -156,6 +156,12 @@ func (o *Orchestrator) step(run context.Context) {
 		}
 		return
 	}
+	if err := o.checkFounders(run); err != nil {
+		if last := o.unfounded.Swap(new(err.Error())); last == nil || *last != err.Error() {
+			o.cfg.Logger.Error("waiting for other certificates", "err", err)
+		}
+		return
+	}
 	if err := o.behind(run); err != nil {
 		if (kverror.AsError(err).Code == codes.DataLoss || o.superseded(0) != nil || o.orphaned() != nil) && !o.saidBehind {
 			o.saidBehind = true

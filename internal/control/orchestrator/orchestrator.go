@@ -74,6 +74,8 @@ type Orchestrator struct {
 	// older is a cluster that these orchestrators do not know, but whose nodes send them requests,
 	// or nil.
 	older atomic.Pointer[olderCluster]
+	// unfounded is why this leader has last refused to found the cluster, or nil.
+	unfounded atomic.Pointer[string]
 	// saidBehind is set once the log says that this leader refuses changes. Only the control loop
 	// uses it.
 	saidBehind bool
@@ -182,7 +184,7 @@ func (o *Orchestrator) open(run context.Context) error {
 	if o.cfg.Console != nil {
 		server.Console = o.cfg.Console(guard, o.transport)
 	}
-	if o.cfg.AdminTLS == "on" {
+	if admin.HasTLS(o.cfg.AdminTLS, o.cfg.TLS) {
 		server.Admit = guard.Admit
 	}
 	o.workers.Go(func() {

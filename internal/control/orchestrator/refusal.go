@@ -32,6 +32,9 @@ func (o *Orchestrator) refusal() error {
 		return err
 	}
 	if o.machine.topology() == nil {
+		if why := o.unfounded.Load(); why != nil {
+			return errors.New(*why)
+		}
 		return errors.New("the cluster has not been founded")
 	}
 	if err := o.superseded(0); err != nil {

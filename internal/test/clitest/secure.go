@@ -24,7 +24,7 @@ func Secure(t *testing.T, files secure.TLSFiles) (endpoint string) {
 	oc.Name, oc.DataDir = "orch1", dir+"/orch1"
 	oc.Listen, oc.AdminListen, oc.GossipListen, oc.RaftListen = a[0], a[1], a[2], a[3]
 	oc.Peers = []orchestrator.Peer{{Name: "orch1", Address: a[0], AdminAddress: a[1], GossipAddress: a[2], RaftAddress: a[3]}}
-	oc.Bootstrap.FoundingNodes, oc.Bootstrap.Vnodes, oc.Bootstrap.Settings.Access = 1, 8, topology.AccessWarn
+	oc.Bootstrap.FoundingNodes, oc.Bootstrap.Vnodes, oc.Bootstrap.Access = 1, 8, "warn"
 	oc.ElectionTimeout = 100 * time.Millisecond
 	oc.Logger, oc.Fatal, oc.TLS = slog.New(slog.DiscardHandler), fatal, files
 	o, err := orchestrator.Start(oc)

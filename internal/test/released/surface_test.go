@@ -40,7 +40,16 @@ var lists = map[string]func(*testing.T) []string{
 
 // changed has the lines of releases that are no longer true on purpose, and why nobody is
 // harmed.
-var changed = map[string]string{}
+var changed = map[string]string{
+	`kvnode --admin_tls string "off"`:        autoWithTLS,
+	`kvorch --admin_tls string "off"`:        autoWithTLS,
+	`kvorch --bootstrap.access string "off"`: autoWithTLS,
+	`kvnode admin_tls: "off"`:                autoWithTLS,
+	`kvorch admin_tls: "off"`:                autoWithTLS,
+	`kvorch   access: "off"`:                 autoWithTLS,
+}
+
+const autoWithTLS = "the default auto is off without TLS; with TLS, the changelog has an upgrade step"
 
 // Nothing that a release offered is gone or different.
 func TestLists(t *testing.T) {

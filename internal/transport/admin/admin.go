@@ -45,10 +45,15 @@ type Server struct {
 	Ports *port.Set
 }
 
-// CheckTLS returns an error unless a setting is on or off, and there are files for on.
+// HasTLS reports whether the setting admin_tls gives the port TLS. Unless it is on or off, the port has TLS if the process has.
+func HasTLS(setting string, files secure.TLSFiles) bool {
+	return setting == "on" || (setting != "off" && files != (secure.TLSFiles{}))
+}
+
+// CheckTLS returns an error unless a setting is auto, on or off, and there are files for on.
 func CheckTLS(setting string, files secure.TLSFiles) error {
 	switch setting {
-	case "", "off":
+	case "", "auto", "off":
 		return nil
 	case "on":
 		if files == (secure.TLSFiles{}) {
@@ -56,7 +61,7 @@ func CheckTLS(setting string, files secure.TLSFiles) error {
 		}
 		return nil
 	}
-	return fmt.Errorf("%q: want on or off", setting)
+	return fmt.Errorf("%q: want auto, on or off", setting)
 }
 
 // Route is a further path of an admin server. With Admit, the context of a request says who makes it.
@@ -72,21 +77,16 @@ type seriesFilter func(label, value string) bool
 func (a Server) Serve(ctx context.Context, l net.Listener) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if err := a.Ready(); err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-			return
-		}
-		fmt.Fprintln(w, "ok")
-	})
+	mux.HandleFunc("GET /readyz", a.serveReadiness)
 	mux.HandleFunc("GET /metrics", a.admit(false, func(w http.ResponseWriter, r *http.Request, see seriesFilter) {
 		promhttp.HandlerFor(see.of(a.Registry), promhttp.HandlerOpts{}).ServeHTTP(w, r)
 	}))
 	unseen := func(h http.HandlerFunc) func(http.ResponseWriter, *http.Request, seriesFilter) {
 		return func(w http.ResponseWriter, r *http.Request, _ seriesFilter) { h(w, r) }
 	}
+	// pprof.Cmdline is left out, because flags may contain the gossip key.
 	for path, profile := range map[string]http.HandlerFunc{
-		"": pprof.Index, "cmdline": pprof.Cmdline, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,
+		"": pprof.Index, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,
 	} {
 		mux.HandleFunc("GET /debug/pprof/"+path, a.admit(true, unseen(profile)))
 	}
@@ -115,6 +115,31 @@ func (a Server) Serve(ctx context.Context, l net.Listener) error {
 
 type connKey struct{}
 
+// NotReady is all that /readyz tells strangers about a process that is not ready. The reason may name nodes, addresses and files.
+const NotReady = "not ready: for the reason, run kvctl cluster status, or ask this path with HTTPS as an operator"
+
+func (a Server) serveReadiness(w http.ResponseWriter, r *http.Request) {
+	switch err := a.Ready(); {
+	case err == nil:
+		fmt.Fprintln(w, "ok")
+	case a.Admit == nil || a.isOperator(r):
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	default:
+		http.Error(w, NotReady, http.StatusServiceUnavailable)
+	}
+}
+
+// isOperator reports whether the visitor may operate the cluster. Probes show no credentials, and Admit would log them as refused.
+func (a Server) isOperator(r *http.Request) bool {
+	authorization := r.Header.Get("Authorization")
+	ctx, encrypted := r.Context().Value(connKey{}).(*rpc.MixedConn).Visitor(r.Context(), authorization)
+	if !encrypted || (authorization == "" && !rpc.PeerOf(ctx).HasCertificate()) {
+		return false
+	}
+	_, err := a.Admit(ctx, r.URL.Path, true)
+	return err == nil
+}
+
 // checkPort returns a handler that refuses requests for the HTTP port, and requests with TLS if the port is to have none.
 func (a Server) checkPort(next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -137,7 +162,7 @@ func (a Server) admit(operate bool, next func(http.ResponseWriter, *http.Request
 		}
 		ctx, encrypted := r.Context().Value(connKey{}).(*rpc.MixedConn).Visitor(r.Context(), r.Header.Get("Authorization"))
 		if !encrypted {
-			http.Error(w, "this path needs HTTPS, and a certificate, a token or a password", http.StatusForbidden)
+			http.Error(w, "this path needs HTTPS, and a certificate, a token or a password: see \"Protecting the admin port\" in docs/operate/monitoring.md", http.StatusForbidden)
 			return
 		}
 		see, err := a.Admit(ctx, r.URL.Path, operate)

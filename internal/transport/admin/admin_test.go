@@ -5,13 +5,14 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -93,7 +94,7 @@ func fetch(t *testing.T, client *http.Client, url string, change ...func(*http.R
 func TestOpenAdminServer(t *testing.T) {
 	at := "http://" + serveAdmin(t, admin.Server{Registry: registry(), Ready: func() error { return io.EOF }, Routes: []admin.Route{{Pattern: "GET /targets", Handler: targets}}})
 	for path, want := range map[string]string{
-		"/livez": "200 ok", "/readyz": "503 EOF", "/targets": "200 []", "/debug/pprof/cmdline": "200 " + strings.Join(os.Args, "\x00"),
+		"/livez": "200 ok", "/readyz": "503 EOF", "/targets": "200 []", "/debug/pprof/cmdline": "404 Unknown profile",
 		"/metrics": `200 epoch 0, users{user="alice"} 1, vnodes{namespace="payroll"} 1, vnodes{namespace="shop"} 1`,
 	} {
 		if code, text := fetch(t, http.DefaultClient, at+path); fmt.Sprint(code, " ", text) != want {
@@ -107,8 +108,15 @@ func TestSecuredAdminServer(t *testing.T) {
 	authority := pki.NewAuthority(t, "authority")
 	log := make(lines, 16)
 	security := pki.Open(t, pki.Write(t, authority.Issue(t), authority), log)
+	var behind atomic.Bool
+	ready := func() error {
+		if behind.Load() {
+			return errors.New("node2 keeps hints for it")
+		}
+		return nil
+	}
 	at := serveAdmin(t, admin.Server{
-		Registry: registry(), Ready: func() error { return nil }, Routes: []admin.Route{{Pattern: "GET /targets", Handler: targets}}, Security: security,
+		Registry: registry(), Ready: ready, Routes: []admin.Route{{Pattern: "GET /targets", Handler: targets}}, Security: security,
 		Admit: func(ctx context.Context, path string, operate bool) (func(string, string) bool, error) {
 			who := rpc.PeerOf(ctx).Name
 			if secure.LoginOf(ctx).Token == "good" {
@@ -145,7 +153,7 @@ func TestSecuredAdminServer(t *testing.T) {
 		return func(r *http.Request) { r.Header.Set("Authorization", "Bearer "+text) }
 	}
 	alice, operator, nobody := as("alice"), as("operator"), as()
-	const needsHTTPS = "403 this path needs HTTPS, and a certificate, a token or a password"
+	const needsHTTPS = `403 this path needs HTTPS, and a certificate, a token or a password: see "Protecting the admin port" in docs/operate/monitoring.md`
 	for _, tc := range []struct {
 		client    *http.Client
 		url, want string
@@ -167,11 +175,23 @@ func TestSecuredAdminServer(t *testing.T) {
 		{alice, "https /targets", "200 []", nil},
 		{alice, "https /debug/pprof/cmdline", "403 alice may not see /debug/pprof/cmdline", nil},
 		{operator, "https /metrics", `200 epoch 0, users{user="alice"} 1, vnodes{namespace="payroll"} 1, vnodes{namespace="shop"} 1`, nil},
-		{operator, "https /debug/pprof/cmdline", "200 " + strings.Join(os.Args, "\x00"), nil},
+		{operator, "https /debug/pprof/cmdline", "404 Unknown profile", nil},
+		{operator, "https /debug/pprof/symbol", "200 num_symbols: 1", nil},
 	} {
 		scheme, path, _ := strings.Cut(tc.url, " ")
 		if code, text := fetch(t, tc.client, scheme+"://"+at+path, tc.change...); fmt.Sprint(code, " ", text) != tc.want {
 			t.Errorf("%s: %d %q, want %q", tc.url, code, text, tc.want)
+		}
+	}
+
+	// Only operators learn why the process is not ready.
+	behind.Store(true)
+	for _, tc := range []struct {
+		client       *http.Client
+		scheme, want string
+	}{{nobody, "http", admin.NotReady}, {nobody, "https", admin.NotReady}, {alice, "https", admin.NotReady}, {operator, "https", "node2 keeps hints for it"}} {
+		if code, text := fetch(t, tc.client, tc.scheme+"://"+at+"/readyz"); code != http.StatusServiceUnavailable || text != tc.want {
+			t.Errorf("%s: %d %q, want %q", tc.scheme, code, text, tc.want)
 		}
 	}
 
@@ -214,7 +234,7 @@ func TestAdminServerAndOtherClients(t *testing.T) {
 	}
 }
 
-// A process with a certificate serves its admin port without TLS by default. Its clients use TLS at all other ports.
+// With admin_tls off, a process with a certificate serves its admin port without TLS. Its clients use TLS at all other ports.
 func TestAdminServerWithoutTLSAnswersClientsWithTLS(t *testing.T) {
 	authority := pki.NewAuthority(t, "authority")
 	at := serveAdmin(t, admin.Server{

@@ -28,6 +28,7 @@ networkPolicy:
   from: [{namespaceSelector: {matchLabels: {team: shop}}}]
 monitoring:
   enabled: true
+  tokenSecret: shop-prometheus
   labels: {release: prometheus}
   alerts: |
     groups:
