@@ -329,6 +329,9 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	if feed == nil && !limits.GetEvict() && t.Settings.Backup.Archives(name) { // as for any new namespace
+		feed = &adminv1.NamespaceSettings{FeedMs: new(uint64(topology.ArchiveFeed.Milliseconds()))}
+	}
 	if r.n > 0 {
 		settings.N = new(uint32(r.n))
 	}

@@ -132,8 +132,20 @@ func TestContinuousScheduleLeavesNothingOutInSilence(t *testing.T) {
 		if now := c.Topology(); strings.Join(backup.ToArchive(now), " ") != "default keys" || now.Namespace("cache").Feed.On() {
 			t.Errorf("the namespaces are %+v", now.Namespaces)
 		}
-		run(t, c, "namespace create later")
+		run(t, c, "namespace create later --feed off")
 		c.Run("backup", "schedule").Want(t, 0, "namespace later has no feed")
 		c.Run("health").Want(t, 0, "namespace later has no feed")
+	})
+}
+
+func TestContinuousScheduleArchivesLaterNamespaces(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, c *clitest.Cluster) {
+		withoutFeed := t.TempDir()
+		run(t, c, "backup create "+withoutFeed, "backup schedule /mnt/backups --continuous --except scratch")
+		run(t, c, "namespace create orders", "restore "+withoutFeed+" --as restored")
+		run(t, c, "namespace create scratch", "namespace create cache --max-bytes 1MiB --when-full evict")
+		if got := strings.Join(backup.ToArchive(c.Topology()), " "); got != "default orders restored" {
+			t.Errorf("the archived namespaces are %s", got)
+		}
 	})
 }

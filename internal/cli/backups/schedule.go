@@ -222,16 +222,13 @@ func (d *scheduledBackups) write(w io.Writer) {
 	d.writeArchive(w)
 }
 
-// archiveFeed is how long a feed keeps changes if the schedule turns it on. The archive may stop for that long without a gap.
-const archiveFeed = 24 * time.Hour
-
 // turnFeedsOn gives each namespace of a continuous schedule a feed with values.
 func turnFeedsOn(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, t *topology.Topology, except []string) (failures error) {
 	for _, ns := range t.Namespaces {
 		if backup.HasMoments(&ns) || backup.Unfinished(ns.Name) || slices.Contains(except, ns.Name) {
 			continue
 		}
-		if changed, err := backup.TurnFeedOn(ctx, cluster.Leader(), &ns, archiveFeed); err != nil {
+		if changed, err := backup.TurnFeedOn(ctx, cluster.Leader(), &ns, topology.ArchiveFeed); err != nil {
 			failures = errors.Join(failures, fmt.Errorf("the schedule is set, but does not archive namespace %s: %w", ns.Name, err))
 		} else {
 			term.Sayf("namespace %s now keeps its changes for %s, so that they can be archived", ns.Name, display.DurationText(changed.Feed.Keep))

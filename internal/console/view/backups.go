@@ -2,8 +2,6 @@ package view
 
 import (
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/console/display"
@@ -64,12 +62,8 @@ func BackupProblems(t *topology.Topology, b *adminv1.BackupStatus, now time.Time
 
 // Unarchived names the namespaces that a continuous schedule backs up, but cannot archive.
 func Unarchived(t *topology.Topology) (out []string) {
-	if s := t.Settings.Backup; s.Target == "" || s.Continuous != topology.On {
-		return nil
-	}
-	except := strings.Split(t.Settings.Backup.Except, ",")
 	for _, ns := range t.Namespaces {
-		if !slices.Contains(except, ns.Name) && !strings.HasPrefix(ns.Name, "restoring-") && (!ns.Feed.On() || ns.Feed.KeysOnly) {
+		if t.Settings.Backup.Archives(ns.Name) && (!ns.Feed.On() || ns.Feed.KeysOnly) {
 			out = append(out, fmt.Sprintf("namespace %s has no feed with values, so its changes are not archived: "+
 				"run kvctl namespace set %[1]s --feed 24h --feed-values", ns.Name))
 		}

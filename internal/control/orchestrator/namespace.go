@@ -251,6 +251,10 @@ func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNa
 	var warnings []string
 	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		set := settings(r.GetSettings())
+		isCache := r.GetSettings().GetEvict() // its feed would be larger than its records
+		if set.Feed == nil && !isCache && state.Topology.Settings.Backup.Archives(r.GetName()) {
+			set.Feed = new(topology.ArchiveFeed)
+		}
 		var noChains error
 		if r.GetSettings().GetConditional() && set.OneRoundTrip == nil {
 			noChains = s.o.allHaveLevel(ctx, state.Topology, &topologyv1.Command{Level: uint32(topology.LevelChains)})
