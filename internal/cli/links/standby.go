@@ -71,8 +71,9 @@ feed on, creates the namespace there, and with TLS gives each cluster a user in 
 the namespace has records there, it asks first, and these stay in NAME-before. Database 0 of Redis
 becomes that there, too, unless another one is in use.
 
-Users, rights and later changes of settings are not copied. For a pair that exists, the command
-renews the endpoints and the users.`,
+The standby follows the TTL and the size limit of the primary, and audits at least as much. Users
+and permissions are not copied. For a pair that exists, the command renews the endpoints and the
+users.`,
 		Example: "  kvctl standby add west -n orders",
 	}, cluster, func(ctx context.Context, own *side, namespace string, args []string) error {
 		peer, err := own.other(ctx, args[0])

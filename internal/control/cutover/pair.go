@@ -72,6 +72,9 @@ func (j *job) pollOver(ctx context.Context, conn *grpc.ClientConn) error {
 		}
 		j.note(func(s *status) { s.peer, s.peerAt, s.unreachable = r, asked, "" })
 		s, err := j.change(ctx, func(s *clusterstate.State, ns topology.Namespace) (*topologyv1.Command, error) {
+			if cmd, err := adoptSettings(s, ns, r); cmd != nil || err != nil { // first, because a promoted standby adopts nothing
+				return cmd, err
+			}
 			return yield(s, ns, r), nil
 		})
 		if err != nil {
@@ -85,6 +88,23 @@ func (j *job) pollOver(ctx context.Context, conn *grpc.ClientConn) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// adoptSettings returns the command by which a standby takes over settings of its primary (rule 24), or nil.
+func adoptSettings(s *clusterstate.State, ns topology.Namespace, peer *adminv1.GetStandbyResponse) (*topologyv1.Command, error) {
+	primary, err := topology.NamespaceFromProto(peer.GetNamespace())
+	if err != nil {
+		return nil, err
+	}
+	leads := primary.Standby.Role == topology.Primary && primary.Standby.Generation == ns.Standby.Generation
+	handsOver := primary.Standby.Generation > ns.Standby.Generation
+	follows := ns.Standby.Role == topology.Following && (leads || handsOver)
+	if !follows || (ns.SameRetention(&primary) && ns.Audit >= primary.Audit) {
+		return nil, nil
+	}
+	ns.TTL, ns.Limits.MaxBytes, ns.Limits.Evict = primary.TTL, primary.Limits.MaxBytes, primary.Limits.Evict
+	ns.Audit = max(ns.Audit, primary.Audit)
+	return newCommand(s, ns.Name, "takes over the settings of its primary in cluster "+ns.Standby.Peer).update(ns).Command, nil
 }
 
 // yield returns the command by which an end follows another one of a later generation (rule 13), or nil.

@@ -152,6 +152,11 @@ func (ns Namespace) WithKindOf(other *Namespace) Namespace {
 	return ns
 }
 
+// SameRetention reports whether two namespaces have the same settings for how long records stay, and how many.
+func (ns *Namespace) SameRetention(other *Namespace) bool {
+	return ns.TTL == other.TTL && ns.Limits.MaxBytes == other.Limits.MaxBytes && ns.Limits.Evict == other.Limits.Evict
+}
+
 // Converted returns a namespace as a conversion would leave it. An empty rule stands for the one that it has. Errors are *Refusal.
 func (t *Topology) Converted(name string, conditional bool, rule string) (Namespace, error) {
 	old := t.Namespace(name)
@@ -273,6 +278,10 @@ func (t *Topology) checkCopiedSettings(old, wanted *Namespace) error {
 		return t.CheckNoCopier(old, "get these settings")
 	case old.Standby.Role == Primary && (!wanted.Feed.On() || wanted.Feed.KeysOnly):
 		return t.checkUnpaired(old, "lose its feed with values")
+	case old.Standby.Role == Following && !wanted.SameRetention(old):
+		return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf(
+			"namespace %s is a standby, and follows the TTL and the size limit of its primary: change them in cluster %s",
+			old.Name, old.Standby.Peer), "namespace", old.Name)
 	}
 	return nil
 }
