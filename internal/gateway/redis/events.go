@@ -155,6 +155,7 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 			s.tracked.Changed(ns.ID, key)
 			f.notify(s.cfg.Hub, event, key)
 		},
+		Missed: func() { s.tracked.AnyChanged(ns.ID) },
 	})
 	all.running.Add(1)
 	s.conns.Go(func() {

@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // Cluster is what a notifier needs of a client.Client.
@@ -33,6 +34,8 @@ type Config struct {
 	Collections bool
 	// Emit gets the events, one at a time. It must neither wait nor call the notifier, because a lock keeps them in order.
 	Emit func(event string, key []byte)
+	// Missed is called after a scan if keys may have expired without an event.
+	Missed func()
 	// RoomBytes returns how much memory the keys that will expire may take.
 	RoomBytes func() int
 	Logger    *slog.Logger
@@ -48,9 +51,13 @@ type Notifier struct {
 	begun chan struct{}
 	// wanted is closed by EnableExpired.
 	wanted chan struct{}
-	mu     struct {
+	// scanned is closed when the first scan is complete.
+	scanned chan struct{}
+	mu      struct {
 		sync.Mutex
 		expiries *expiries // nil until they are wanted
+		// scanBy is until when AwaitExpiries waits for the first scan.
+		scanBy time.Time
 		// group has the latest changes, which share a timestamp, until timer ends it.
 		group   []client.Change
 		deletes bool
@@ -60,7 +67,7 @@ type Notifier struct {
 
 // New returns a notifier.
 func New(cfg Config) *Notifier {
-	return &Notifier{cfg: cfg, begun: make(chan struct{}), wanted: make(chan struct{})}
+	return &Notifier{cfg: cfg, begun: make(chan struct{}), wanted: make(chan struct{}), scanned: make(chan struct{})}
 }
 
 // Begun returns a channel that is closed once all further writes will be emitted.
@@ -72,7 +79,22 @@ func (f *Notifier) EnableExpired() {
 	defer f.mu.Unlock()
 	if f.mu.expiries == nil {
 		f.mu.expiries = newExpiries()
+		f.mu.scanBy = time.Now().Add(firstScanWait)
 		close(f.wanted)
+	}
+}
+
+// AwaitExpiries waits a little for the first scan, which cannot see the keys that expire before it reaches them. Each key that expires
+// after this call has its event, or is followed by Config.Missed.
+// REQUIRES: EnableExpired was called.
+func (f *Notifier) AwaitExpiries(ctx context.Context) {
+	f.mu.Lock()
+	scanBy := f.mu.scanBy
+	f.mu.Unlock()
+	select {
+	case <-f.scanned:
+	case <-time.After(time.Until(scanBy)):
+	case <-ctx.Done():
 	}
 }
 
@@ -208,6 +230,8 @@ const (
 	// needed.
 	scanInterval = time.Second
 	scanMargin   = 10 * time.Second
+	// firstScanWait is enough for the first scan of a small namespace.
+	firstScanWait = time.Second
 )
 
 // repeat does something again and again, once expiries are wanted.
@@ -276,11 +300,12 @@ func (f *Notifier) evaluateExpiry(e *expiry, v client.Value, err error) {
 // was no room. It must be before, since a scan does not return what has expired.
 func (f *Notifier) scanner() func(context.Context) {
 	complete, took := false, time.Duration(0)
+	missed := false // keys may have expired unseen since the last complete scan
 	return func(ctx context.Context) {
 		began := time.Now()
 		f.mu.Lock()
 		x := f.mu.expiries
-		horizon := x.horizon
+		horizon, scanBy := x.horizon, f.mu.scanBy
 		needed := !complete || !horizon.IsZero() && horizon.Sub(began) < scanMargin+2*took && x.bytes <= f.cfg.RoomBytes()/2
 		if needed {
 			x.horizon = time.Time{}
@@ -292,6 +317,19 @@ func (f *Notifier) scanner() func(context.Context) {
 		complete, took = f.scan(ctx) == nil, time.Since(began) // why it fails, the watch or the health of the cluster tell
 		if !horizon.IsZero() && time.Now().After(horizon) {
 			f.cfg.Logger.Warn("some expired events may be missing: more keys expire at once than the node can remember", "namespace", f.cfg.Namespace)
+			missed = true
+		}
+		if !complete {
+			missed = true
+			return
+		}
+		if !chans.IsClosed(f.scanned) {
+			close(f.scanned)
+			missed = missed || !time.Now().Before(scanBy)
+		}
+		if missed {
+			f.cfg.Missed()
+			missed = false
 		}
 	}
 }

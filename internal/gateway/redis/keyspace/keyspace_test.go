@@ -21,6 +21,8 @@ import (
 type namespace struct {
 	feed     chan client.Change
 	follower *Notifier
+	// scanTime is how long a scan takes to reach the records.
+	scanTime time.Duration
 
 	mu      sync.Mutex
 	records map[string]client.Change
@@ -36,16 +38,19 @@ func newNamespace() *namespace {
 func (n *namespace) follow(t *testing.T, keys int) {
 	n.follower = New(Config{
 		Cluster: n, Logger: slog.New(slog.DiscardHandler), RoomBytes: func() int { return keys * (expiryBytes + 4) },
-		Emit: func(event string, key []byte) {
-			n.mu.Lock()
-			defer n.mu.Unlock()
-			n.events = append(n.events, event+" "+string(key))
-		},
+		Emit:   func(event string, key []byte) { n.note(event + " " + string(key)) },
+		Missed: func() { n.note("missed") },
 	})
 	n.follower.EnableExpired()
 	go n.follower.Run(t.Context())
 	n.feed <- client.Change{Kind: client.Watermark, Now: uint64(hlc.At(time.Now().UnixMilli()))}
 	synctest.Wait()
+}
+
+func (n *namespace) note(event string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.events = append(n.events, event)
 }
 
 func (n *namespace) write(kind client.ChangeKind, key string, ttl time.Duration) client.Change {
@@ -101,6 +106,7 @@ func (n *namespace) Scan(context.Context, client.Range, ...client.CallOption) it
 	defer n.mu.Unlock()
 	records := maps.Clone(n.records)
 	return func(yield func(client.Record, error) bool) {
+		time.Sleep(n.scanTime)
 		for _, c := range records {
 			if live(c) && !yield(client.Record{Key: c.Key, Version: c.Version, ExpiresAt: c.ExpiresAt}, nil) {
 				return
@@ -214,5 +220,41 @@ func TestMoreKeysThanRoom(t *testing.T) {
 			n.follower.mu.Unlock()
 		}
 		n.told(t, time.Second, want...)
+	})
+}
+
+// A client reads a key after AwaitExpiries, and keeps it until it hears of its end.
+func TestAKeyExpiresDuringTheFirstScan(t *testing.T) {
+	for _, c := range []struct {
+		scanTime time.Duration
+		want     string
+	}{{firstScanWait / 2, "expired k"}, {5 * time.Second, "missed"}} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNamespace()
+			n.scanTime = c.scanTime
+			k := n.write(client.Stored, "k", 2*time.Second)
+			n.follow(t, 10)
+			n.follower.AwaitExpiries(t.Context())
+			if !live(k) {
+				t.Error("the client has waited for a slow scan")
+			}
+			n.told(t, time.Minute, c.want)
+		})
+	}
+}
+
+func TestMoreKeysExpireAtOnceThanThereIsRoomFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNamespace()
+		for i := range 100 {
+			n.write(client.Stored, fmt.Sprintf("%04d", i), time.Minute)
+		}
+		n.follow(t, 10)
+		time.Sleep(2 * time.Minute)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if !slices.Contains(n.events, "missed") {
+			t.Errorf("100 keys have expired, and the events are %q", n.events)
+		}
 	})
 }

@@ -40,6 +40,18 @@ func (m *Mailbox) Add(stored string) {
 	if m.keys, m.bytes = append(m.keys, key), m.bytes+len(key)+entryBytes/4; m.bytes > maxMailboxBytes {
 		m.keys = nil
 	}
+	m.signal()
+}
+
+// addAll invalidates all keys.
+func (m *Mailbox) addAll() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.keys, m.bytes = nil, maxMailboxBytes+1
+	m.signal()
+}
+
+func (m *Mailbox) signal() {
 	select {
 	case m.ready <- struct{}{}:
 	default:
@@ -171,6 +183,22 @@ func (t *Table) Changed(namespace uint32, stored []byte) {
 	for c := range t.broadcasts {
 		if c.namespace == namespace && slices.ContainsFunc(c.prefixes, func(prefix string) bool { return strings.HasPrefix(string(key), prefix) }) {
 			c.to.Add(string(stored))
+		}
+	}
+}
+
+// AnyChanged tells all clients of a namespace that any of its keys may have changed.
+func (t *Table) AnyChanged(namespace uint32) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for e := range t.readers {
+		if e.namespace == namespace {
+			t.invalidate(e, nil)
+		}
+	}
+	for c := range t.broadcasts {
+		if c.namespace == namespace {
+			c.to.addAll()
 		}
 	}
 }

@@ -42,3 +42,20 @@ func TestWhatDoesNotFitIsInvalidated(t *testing.T) {
 		t.Errorf("a full mailbox has %d keys, and invalidates all: %t", len(keys), all)
 	}
 }
+
+func TestAnyChanged(t *testing.T) {
+	var table Table
+	reader, broadcast, other := NewMailbox(), NewMailbox(), NewMailbox()
+	table.Join(reader).Reads(1, []byte("a"))
+	table.Join(broadcast).Broadcast(1, []string{"user:"})
+	bystander := table.Join(other)
+	bystander.Reads(2, []byte("a"))
+	bystander.Broadcast(2, []string{""})
+	table.AnyChanged(1)
+	for box, want := range map[*Mailbox]string{reader: "[a] false", broadcast: "[] true", other: "[] false"} {
+		keys, all := box.Take()
+		if got := fmt.Sprintf("%s %t", keys, all); got != want {
+			t.Errorf("a client is told %s, want %s", got, want)
+		}
+	}
+}
