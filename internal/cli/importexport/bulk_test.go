@@ -71,6 +71,18 @@ func TestImport(t *testing.T) {
 		"last row wins": {
 			"--format tsv", "a\t1\nb\t1\na\t2\na\t3\n", 0, map[string]string{"a": "3", "b": "1"}, nil, "2 keys stored, 2 duplicates, 0 refused",
 		},
+		"a guessed key that is not unique": {
+			"--format csv --header", "customer,order\nann,1\nann,2\n", 1, map[string]string{"ann": "2"}, []string{"later rows have replaced 1 row"}, "1 duplicate",
+		},
+		"a guessed key without a header": {
+			"--format tsv", "ann\t1\tlamp\nann\t2\tbook\n", 1, map[string]string{"ann": "2\tbook"}, []string{"--key-column"}, "1 duplicate",
+		},
+		"a chosen key that is not unique": {
+			"--format csv --header --key-column 1", "customer,order\nann,1\nann,2\n", 0, map[string]string{"ann": "2"}, nil, "1 duplicate",
+		},
+		"a column named key that is not unique": {
+			"--format csv --header", "key,order\nann,1\nann,2\n", 0, map[string]string{"ann": "2"}, nil, "1 duplicate",
+		},
 		"refused": {
 			"--format tsv", "a\t1\n\t2\n" + strings.Repeat("k", 5000) + "\t3\nb\t4\nc\t" + strings.Repeat("v", 2<<20) + "\n", 1,
 			map[string]string{"a": "1", "b": "4"},

@@ -63,10 +63,13 @@ parquet: the columns key and value, or those of --key-column and --value-column.
 value, the value is a JSON object of all other columns. The column expires, or the one of
 --expires-column, has the time at which a record expires.
 
-If several rows have the same key, the last one is kept. Rows that cannot be stored are reported
-with their line number; the others are stored, and the exit code is 1. Rows that have already
-expired are not stored. After an interruption, run the import again. --timeout applies to each
-request (default 30s); a batch of values that times out is sent up to five times.
+If several rows have the same key, the last one is kept. For a table with a header or more than two
+columns, the exit code is then 1, unless --key-column or the header names the key. Rows that cannot
+be stored are reported with their line number; the others are stored, and the exit code is 1. Rows
+that have already expired are not stored.
+
+After an interruption, run the import again. --timeout applies to each request (default 30s); a
+batch of values that times out is sent up to five times.
 
 A file of 16 MiB or more is sorted first, which spares the nodes most of their compactions. That
 takes up to half of the free space of TMPDIR or /var/tmp; with too little, it is sorted in parts.
@@ -192,6 +195,10 @@ func (im *importer) conclude(ctx context.Context, term *terminal.Terminal, in *r
 		term.Warn("records may expire slightly later than the input says, because nodes run an older version of Kvasir: for exact expiries, upgrade them and import again")
 	}
 	omissions := append(in.omissions, im.unfinished()...)
+	if replaced := im.duplicates.Load(); replaced > 0 && in.keyGuessed {
+		omissions = append(omissions, fmt.Sprintf("the first column was taken for the key, but is not unique, so later rows have replaced %s: "+
+			"name a unique column with --key-column, or pass --key-column 1 to keep the last row of each key", display.Plural(replaced, "row")))
+	}
 	for _, omission := range omissions {
 		term.Warn("%s", omission)
 	}

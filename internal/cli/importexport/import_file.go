@@ -59,9 +59,11 @@ type rowsInput struct {
 	notes []string
 	// omissions say what the source has and the import leaves out.
 	omissions []string
-	size      int64        // 0 if it is not known
-	read      atomic.Int64 // bytes
-	closers   []io.Closer
+	// keyGuessed is set for a table whose first column is the key only because nothing names another one.
+	keyGuessed bool
+	size       int64        // 0 if it is not known
+	read       atomic.Int64 // bytes
+	closers    []io.Closer
 	// keys is set if the source is a Redis or an RDB file. It is filled in before the first row is read.
 	keys *redisKeyspace
 }
@@ -364,6 +366,9 @@ func (in *rowsInput) openTable(text input.Text, kind fileKind, again func() (*bu
 	if err != nil {
 		return err
 	}
+	_, noKeyColumn := names.Column("key")
+	isPairs := len(names) == 0 && style.Width <= 2
+	in.keyGuessed = !f.keyColumnGiven && noKeyColumn != nil && !isPairs
 	in.notes = append(in.notes, style.Notes...)
 	if f.valueAs == rows.AsJSONNumbers {
 		if columns.Numbers, err = style.FindNumbers(asked, columns, maxRowBytes(format)); err != nil {
