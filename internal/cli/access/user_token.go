@@ -57,7 +57,12 @@ Without USER it is a token of your own, for which you need no right.`,
 				token.ExpiresMs = uint64(time.Now().Add(lifetime).UnixMilli())
 			}
 			// Before the change, because the token could not be shown again.
-			if err := storeToken(out, secret); err != nil {
+			if out == "" {
+				err = term.ProtectStdout()
+			} else {
+				err = storeToken(out, secret)
+			}
+			if err != nil {
 				return err
 			}
 			edit := connect.OfUser(user)
@@ -91,11 +96,8 @@ Without USER it is a token of your own, for which you need no right.`,
 	return cmd
 }
 
-// storeToken writes a token to a new file that only its owner can read, if a path is given.
+// storeToken writes a token to a new file that only its owner can read.
 func storeToken(path, secret string) error {
-	if path == "" {
-		return nil
-	}
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("cannot write the token: %w", err)
