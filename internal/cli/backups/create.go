@@ -66,11 +66,17 @@ does not send again what is there.`,
 			defer source.Client.Close()
 			access, noAccess := cluster.Leader().GetAccess(cmd.Context(), &adminv1.GetAccessRequest{})
 			state, err := source.State(access.GetAccess())
-			if err == nil && f.keyFile != "" {
-				err = addLogins(cmd.Context(), term, cluster, state)
+			var noLogins error
+			if err == nil && f.keyFile != "" { // only encrypted backups get the hashes of tokens and passwords
+				var logins *adminv1.GetLoginsResponse
+				logins, noLogins = cluster.Leader().GetLogins(cmd.Context(), &adminv1.GetLoginsRequest{})
+				err = state.AddLogins(logins.GetUsers())
 			}
 			if err != nil {
 				return err
+			}
+			if noLogins != nil {
+				term.Warn("the backup will not have the tokens and passwords of users: %s", kverror.AsError(noLogins).Message)
 			}
 			if noAccess != nil {
 				state.NoAccess = kverror.AsError(noAccess).Message
@@ -81,6 +87,9 @@ does not send again what is there.`,
 			if err == nil && noAccess != nil && !r.Partial && kverror.AsError(noAccess).Code != codes.PermissionDenied {
 				return fmt.Errorf("the backup has all records, but not the users and their rights: %w", noAccess)
 			}
+			if err == nil && noLogins != nil && !r.Partial && kverror.AsError(noLogins).Code != codes.PermissionDenied {
+				return fmt.Errorf("the backup has all records, but not the tokens and passwords of users: %w", noLogins)
+			}
 			return err
 		},
 	}
@@ -90,15 +99,6 @@ does not send again what is there.`,
 	cmd.Flags().BoolVar(&full, "full", false, "send everything again, and replace damaged files of earlier backups")
 	cmd.Flags().BoolVar(&reachable, "reachable", false, "while a region is cut off, back up what the other regions have")
 	return cmd
-}
-
-// addLogins adds the hashes of tokens and passwords to the state in an encrypted backup.
-func addLogins(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, state *backup.State) error {
-	logins, err := cluster.Leader().GetLogins(ctx, &adminv1.GetLoginsRequest{})
-	if err != nil {
-		term.Warn("the backup will not have the tokens and passwords of users: %s", kverror.AsError(err).Message)
-	}
-	return state.AddLogins(logins.GetUsers())
 }
 
 // backedUp returns the namespaces with some names, or all.

@@ -51,6 +51,8 @@ type restore struct {
 	point     *backup.Point
 	selection *backup.Selection
 	timeout   time.Duration
+	// unapplied names the settings that restored namespaces have not got.
+	unapplied []string
 }
 
 func Restore(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -155,7 +157,10 @@ func (r *restore) restoreOne(ctx context.Context, id string, at time.Time) (err 
 	} else if err = r.checkFit(ctx); err == nil {
 		err = r.restoreToFile(ctx)
 	}
-	return cmp.Or(err, incomplete("the records were restored, but some writes may be missing", append(r.point.Shortfalls(), missed...)))
+	return cmp.Or(err, errors.Join(
+		incomplete("the records were restored, but some writes may be missing", append(r.point.Shortfalls(), missed...)),
+		incomplete("the records were restored, but not all settings", r.unapplied),
+	))
 }
 
 // incomplete returns an error with a line for each shortfall, or nil if there is none.
@@ -399,14 +404,15 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 	if feed != nil {
 		_, err := r.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: partial, Settings: feed})
 		if err != nil && !terminal.LacksNamespace(err, partial) { // the records matter more
-			r.term.Warn("the namespace had a feed, which cannot be turned on: %s\nTo try again, run kvctl namespace set %s --feed %s",
-				kverror.AsError(err).Message, name, time.Duration(feed.GetFeedMs())*time.Millisecond)
+			r.unapplied = append(r.unapplied, fmt.Sprintf("the feed of namespace %s cannot be turned on: %s; to try again, run kvctl namespace set %[1]s --feed %[3]s",
+				name, kverror.AsError(err).Message, time.Duration(feed.GetFeedMs())*time.Millisecond))
 		}
 	}
 	if limits != nil {
 		_, err := r.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: partial, Settings: limits})
 		if err != nil && !terminal.LacksNamespace(err, partial) {
-			r.term.Warn("the namespace had limits, which cannot be set: %s\nTo try again, see kvctl namespace set --help", kverror.AsError(err).Message)
+			r.unapplied = append(r.unapplied, fmt.Sprintf("the limits of namespace %s cannot be set: %s; to try again, see kvctl namespace set --help",
+				name, kverror.AsError(err).Message))
 		}
 	}
 	var resp *adminv1.RenameNamespaceResponse

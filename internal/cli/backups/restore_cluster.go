@@ -154,7 +154,10 @@ func (r *restore) restoreAll(ctx context.Context) error {
 				return err
 			}
 			r.lacks(r.point.Shortfalls()...)
-			if err := r.restoreOneOfAll(ctx, ns); unusable(err) {
+			err := r.restoreOneOfAll(ctx, ns)
+			r.lacks(r.unapplied...)
+			r.unapplied = nil
+			if unusable(err) {
 				r.lacks(fmt.Sprintf("namespace %s was not restored: %s", ns.Name, err))
 			} else if err != nil {
 				return err
