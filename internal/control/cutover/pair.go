@@ -92,14 +92,18 @@ func (j *job) pollOver(ctx context.Context, conn *grpc.ClientConn) error {
 
 // adoptSettings returns the command by which a standby takes over settings of its primary (rule 24), or nil.
 func adoptSettings(s *clusterstate.State, ns topology.Namespace, peer *adminv1.GetStandbyResponse) (*topologyv1.Command, error) {
+	other := topology.StandbyFromProto(peer.GetNamespace().GetStandby())
+	leads := other.Role == topology.Primary && other.Generation == ns.Standby.Generation
+	handsOver := other.Generation > ns.Standby.Generation
+	follows := ns.Standby.Role == topology.Following && (leads || handsOver)
+	if !follows {
+		return nil, nil
+	}
 	primary, err := topology.NamespaceFromProto(peer.GetNamespace())
 	if err != nil {
 		return nil, err
 	}
-	leads := primary.Standby.Role == topology.Primary && primary.Standby.Generation == ns.Standby.Generation
-	handsOver := primary.Standby.Generation > ns.Standby.Generation
-	follows := ns.Standby.Role == topology.Following && (leads || handsOver)
-	if !follows || (ns.SameRetention(&primary) && ns.Audit >= primary.Audit) {
+	if ns.SameRetention(&primary) && ns.Audit >= primary.Audit {
 		return nil, nil
 	}
 	ns.TTL, ns.Limits.MaxBytes, ns.Limits.Evict = primary.TTL, primary.Limits.MaxBytes, primary.Limits.Evict

@@ -1,6 +1,7 @@
 package regions
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -31,6 +32,21 @@ func TestAStandbyFollowsTheSettingsOfItsPrimary(t *testing.T) {
 		eu.eventually("namespace show shop -o json", `"ttl_ms": 10800000`)
 		if ttl := us.topology().Namespace("shop").TTL; ttl != 3*time.Hour {
 			t.Errorf("the primary has the TTL %s of its standby", ttl)
+		}
+	})
+}
+
+// The standby learns of the limit before it has the writes that were accepted without it.
+func TestALowerLimitDoesNotStopAStandby(t *testing.T) {
+	pair(t, func(t *testing.T, eu, us *cluster) {
+		eu.do("namespace create shop --redis")
+		eu.do("put first " + strings.Repeat("v", 2000) + " -n shop")
+		eu.do("standby add us -n shop", "follows")
+		eu.do("put second 2 -n shop")
+		eu.do("namespace set shop --max-bytes 1KiB")
+		us.eventually("scan -n shop", "second")
+		if limit := us.topology().Namespace("shop").Limits.MaxBytes; limit != 1<<10 {
+			t.Errorf("the standby has the limit %d", limit)
 		}
 	})
 }
