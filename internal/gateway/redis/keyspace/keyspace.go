@@ -16,7 +16,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
-	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // Cluster is what a notifier needs of a client.Client.
@@ -300,6 +299,7 @@ func (f *Notifier) evaluateExpiry(e *expiry, v client.Value, err error) {
 // was no room. It must be before, since a scan does not return what has expired.
 func (f *Notifier) scanner() func(context.Context) {
 	complete, took := false, time.Duration(0)
+	first := true   // no scan was complete yet
 	missed := false // keys may have expired unseen since the last complete scan
 	return func(ctx context.Context) {
 		began := time.Now()
@@ -323,7 +323,8 @@ func (f *Notifier) scanner() func(context.Context) {
 			missed = true
 			return
 		}
-		if !chans.IsClosed(f.scanned) {
+		if first {
+			first = false
 			close(f.scanned)
 			missed = missed || !time.Now().Before(scanBy)
 		}
