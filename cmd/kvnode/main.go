@@ -37,6 +37,9 @@ func main() {
 		},
 		Validate: func(c *config) error {
 			c.Complete()
+			if err := gossip.RequireKey(c.TLS.Cert != "", c.GossipListen, c.GossipKey); err != nil {
+				return err
+			}
 			if c.Zone == "" {
 				return errors.New("zone is empty: name one, or leave the setting out. Kubernetes tells a Pod its zone only from version 1.35 on")
 			}

@@ -41,6 +41,9 @@ func main() {
 			return config{orchestrator.Defaults(), process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
 		},
 		Validate: func(c *config) error {
+			if err := gossip.RequireKey(c.TLS.Cert != "", c.GossipListen, c.GossipKey); err != nil {
+				return err
+			}
 			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate())
 		},
 		Files: func(c *config) error {
