@@ -22,7 +22,7 @@ ip link add eth0 type veth peer name eth1 && ip address add 192.0.2.1/24 dev eth
 printf '127.0.1.1 kv1\n192.0.2.2 kv2\n192.0.2.3 kv3\n' > "$1/hosts" && mount --bind "$1/hosts" /etc/hosts
 export KVORCH_BOOTSTRAP__ACCESS=off
 for program in kvnode kvorch; do
-	"$0/$program" config validate --config systemd/$program.yaml --tls.cert= --tls.key= --tls.ca= --admin_tls=off --gossip_key=
+	"$0/$program" config validate --config systemd/$program.yaml --tls.cert= --tls.key= --tls.ca= --admin_tls=off --gossip_key= --insecure
 done`, bin, t.TempDir()).CombinedOutput()
 	if err != nil || strings.Count(string(out), "warning: kv1 resolves to a loopback address, so gossip uses 192.0.2.1,") != 2 {
 		t.Errorf("%v\n%s", err, out)

@@ -18,8 +18,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/wan"
 )
 
+const envPrefix = "KVNODE_"
+
 type config struct {
 	node.Config           `yaml:",inline"`
+	process.Exposure      `yaml:",inline"`
 	Log                   process.Log          `yaml:"log"`
 	Audit                 access.AuditSettings `yaml:"audit"`
 	console.Settings      `yaml:",inline"`
@@ -31,16 +34,16 @@ func main() {
 	os.Exit(process.Program[config]{
 		Name:      "kvnode",
 		Short:     "A node of a Kvasir cluster: it stores records and serves clients",
-		EnvPrefix: "KVNODE_",
+		EnvPrefix: envPrefix,
 		Defaults: func() config {
-			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
+			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.Exposure{}, process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
 		},
 		Validate: func(c *config) error {
 			c.Complete()
 			if c.Zone == "" {
 				return errors.New("zone is empty: name one, or leave the setting out. Kubernetes tells a Pod its zone only from version 1.35 on")
 			}
-			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate())
+			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate(), c.CheckExposure(c, c.TLS, envPrefix))
 		},
 		Files: func(c *config) error {
 			return c.TLS.Verify(c.ReachedAt()...)

@@ -24,8 +24,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/transport/wan"
 )
 
+const envPrefix = "KVORCH_"
+
 type config struct {
 	orchestrator.Config   `yaml:",inline"`
+	process.Exposure      `yaml:",inline"`
 	Log                   process.Log          `yaml:"log"`
 	Audit                 access.AuditSettings `yaml:"audit"`
 	console.Settings      `yaml:",inline"`
@@ -36,12 +39,12 @@ func main() {
 	os.Exit(process.Program[config]{
 		Name:      "kvorch",
 		Short:     "An orchestrator of a Kvasir cluster: it agrees on the topology and watches the nodes",
-		EnvPrefix: "KVORCH_",
+		EnvPrefix: envPrefix,
 		Defaults: func() config {
-			return config{orchestrator.Defaults(), process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
+			return config{orchestrator.Defaults(), process.Exposure{}, process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
 		},
 		Validate: func(c *config) error {
-			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate())
+			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate(), c.CheckExposure(c, c.TLS, envPrefix))
 		},
 		Files: func(c *config) error {
 			return errors.Join(c.TLS.Verify(c.ReachedAt()...), c.Provision.Files(), readRecovery(&c.Config))
@@ -61,6 +64,7 @@ func main() {
 			if err := readRecovery(&c.Config); err != nil {
 				return err
 			}
+			c.Provision.Insecure = c.IsInsecure(c.TLS)
 			var err error
 			if c.Provisioner, err = provisioner(&c.Config, h.Logger); err != nil {
 				return err

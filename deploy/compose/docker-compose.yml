@@ -4,6 +4,9 @@
 #   curl localhost:7505/v1/kv/default/greeting
 #   redis-cli -p 7504 get greeting
 #
+# The cluster has no TLS, so its processes need the setting insecure to reach each other. Its ports
+# are published only on loopback. Before you publish one elsewhere, add TLS: see secure.yml.
+#
 # The labels are what a provisioner of kind docker knows the nodes by. Its cluster is
 # the project's name, which is the directory's, compose, unless COMPOSE_PROJECT_NAME
 # says otherwise (and not -p, which old versions do not put into labels).
@@ -24,6 +27,7 @@ x-orchestrator: &orchestrator
     start_period: 10s
 
 x-node-environment: &node-environment
+  KVNODE_INSECURE: "on"
   KVNODE_ORCHESTRATORS: orch1:7390,orch2:7390,orch3:7390
   KVNODE_REDIS_LISTEN: 0.0.0.0:7404
   KVNODE_HTTP_LISTEN: 0.0.0.0:7405
@@ -34,17 +38,17 @@ services:
   orch1:
     <<: *orchestrator
     hostname: orch1
-    environment: {KVORCH_NAME: orch1}
+    environment: {KVORCH_NAME: orch1, KVORCH_INSECURE: "on"}
     volumes: ["./kvorch.yaml:/etc/kvasir/kvorch.yaml:ro", "orch1:/data"]
   orch2:
     <<: *orchestrator
     hostname: orch2
-    environment: {KVORCH_NAME: orch2}
+    environment: {KVORCH_NAME: orch2, KVORCH_INSECURE: "on"}
     volumes: ["./kvorch.yaml:/etc/kvasir/kvorch.yaml:ro", "orch2:/data"]
   orch3:
     <<: *orchestrator
     hostname: orch3
-    environment: {KVORCH_NAME: orch3}
+    environment: {KVORCH_NAME: orch3, KVORCH_INSECURE: "on"}
     volumes: ["./kvorch.yaml:/etc/kvasir/kvorch.yaml:ro", "orch3:/data"]
   node1:
     <<: *process

@@ -5,6 +5,7 @@
 # their names are not known before.
 
 x-orchestrator: &orchestrator
+  KVORCH_INSECURE: "off"
   KVORCH_TLS__CERT: /etc/kvasir/tls/kvasir.pem
   KVORCH_TLS__KEY: /etc/kvasir/tls/kvasir.key
   KVORCH_TLS__CA: /etc/kvasir/tls/ca.pem
@@ -20,6 +21,7 @@ x-orchestrator: &orchestrator
     KVNODE_ADVERTISE={container}.${COMPOSE_PROJECT_NAME}_default:7400"
 
 x-node: &node
+  KVNODE_INSECURE: "off"
   KVNODE_TLS__CERT: /etc/kvasir/tls/kvasir.pem
   KVNODE_TLS__KEY: /etc/kvasir/tls/kvasir.key
   KVNODE_TLS__CA: /etc/kvasir/tls/ca.pem

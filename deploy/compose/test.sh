@@ -40,12 +40,18 @@ cleanup() {
 	exit $status
 }
 
-# Without settings, the image runs a node that is ready for use, and continues with its volume.
+# Without settings, the image runs a node that is ready for use, and continues with its volume. It serves its published port only if it
+# is told to be insecure.
 alone() {
 	step "running the image by itself"
 	name="$COMPOSE_PROJECT_NAME-alone"
-	run_alone() { docker run -d --name "$name" -p 127.0.0.1:7760:7400 -v "$name:/data" "$KVASIR_IMAGE" >/dev/null; }
+	run_alone() { docker run -d --name "$name" -p 127.0.0.1:7760:7400 -v "$name:/data" "$@" "$KVASIR_IMAGE" >/dev/null; }
 	run_alone
+	within 60 docker exec "$name" kvctl put greeting inside
+	bin/kvctl --endpoints 127.0.0.1:7760 get greeting 2>&1 | grep -q KVNODE_INSECURE=on || fail "a client outside the container is not told about the setting"
+	docker stop "$name" >/dev/null
+	docker rm "$name" >/dev/null
+	run_alone -e KVNODE_INSECURE=on
 	within 60 bin/kvctl --endpoints 127.0.0.1:7760 put greeting hello
 	label() { docker inspect -f "{{index .Config.Labels \"org.opencontainers.image.$1\"}}" "$name"; }
 	expect Kvasir label title
@@ -60,7 +66,7 @@ alone() {
 	docker stop "$name" >/dev/null
 	expect 0 docker inspect -f '{{.State.ExitCode}}' "$name"
 	docker rm "$name" >/dev/null
-	run_alone
+	run_alone -e KVNODE_INSECURE=on
 	within 60 gives hello bin/kvctl --endpoints 127.0.0.1:7760 get greeting
 	docker rm -f "$name" >/dev/null
 	docker volume rm "$name" >/dev/null

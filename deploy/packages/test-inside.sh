@@ -80,6 +80,15 @@ asked daemon-reload
 kvctl cluster roll > roll.log 2>&1 || fail "the roll"
 [ "$(old)" = 0 ] && [ "$(kvctl get greeting)" = hello ] || fail "after the roll"
 
+step "an upgrade names settings that the new version would refuse"
+if grep -q "has no TLS" dpkg.log; then fail "settings with TLS are reported"; fi
+cp /etc/kvasir/kvnode.yaml kvnode.yaml
+sed '/^tls:/,/^admin_tls:/d' kvnode.yaml > /etc/kvasir/kvnode.yaml
+dpkg --install 2/kvasir_*.deb > dpkg.log
+says "kvnode.yaml has no TLS"
+asked daemon-reload
+cat kvnode.yaml > /etc/kvasir/kvnode.yaml
+
 step "removing stops the services, which stay enabled until a purge; both keep the data"
 /usr/bin/systemctl --root=/ --quiet enable kvnode kvorch
 dpkg --remove kvasir > dpkg.log

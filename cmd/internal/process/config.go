@@ -35,6 +35,8 @@ type field struct {
 	number bool
 	// onOff is set for a text that can be on or off. It may then be written as true or false.
 	onOff bool
+	// bare is the value of a flag that is given without one, or "" if it needs one.
+	bare string
 	// mayBeEmpty is set if an empty text is a value of the setting.
 	mayBeEmpty bool
 	// optional settings are printed only if they are set.
@@ -61,7 +63,7 @@ func fields(v reflect.Value, prefix string) []field {
 			out = append(out, fields(v.Field(i), prefix+name+".")...)
 		default:
 			out = append(out, field{
-				key: prefix + name, help: f.Tag.Get("help"), value: v.Field(i), onOff: f.Tag.Get("onoff") != "",
+				key: prefix + name, help: f.Tag.Get("help"), value: v.Field(i), onOff: f.Tag.Get("onoff") != "", bare: f.Tag.Get("bare"),
 				number: f.Tag.Get("number") != "", mayBeEmpty: f.Tag.Get("empty") != "" || f.Type.Kind() == reflect.Slice || f.Type.Kind() == reflect.String && v.Field(i).IsZero(), optional: opts == "omitempty",
 			})
 		}
@@ -91,6 +93,7 @@ func addFlags(fs *pflag.FlagSet, cfg any) {
 		switch v := f.value.Interface().(type) {
 		case string:
 			fs.String(f.key, v, f.help)
+			fs.Lookup(f.key).NoOptDefVal = f.bare
 		case int:
 			fs.Int(f.key, v, f.help)
 		case int64:
@@ -327,17 +330,13 @@ func checkListens(all []field) error {
 	var seen []listen
 	var errs []error
 	for _, f := range all {
-		address, ok := f.value.Interface().(string)
-		if !ok || !strings.HasSuffix(f.key, "listen") {
-			continue
-		}
-		host, port, err := net.SplitHostPort(address)
-		if err != nil {
-			continue // Validate returns the error
+		host, port, ok := f.listensAt()
+		if !ok {
+			continue // Validate refuses a malformed address
 		}
 		for _, s := range seen {
 			if s.port == port && (s.host == host || allInterfaces(s.host) || allInterfaces(host)) {
-				errs = append(errs, fmt.Errorf("%s: %s is already used by %s: choose another port", f.key, address, s.key))
+				errs = append(errs, fmt.Errorf("%s: %s is already used by %s: choose another port", f.key, f.value, s.key))
 			}
 		}
 		seen = append(seen, listen{f.key, host, port})

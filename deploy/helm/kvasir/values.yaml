@@ -23,8 +23,11 @@ autonomy:
   # How long a Pod must be down, at least, before its claim is deleted: such as 2h, or forever. If empty, replace_after decides.
   keepClaims: ""
 
+# Allows tls.enabled: false. There are no users then, and everybody in the namespace can read and write everything.
+insecure: false
+
 tls:
-  # Without TLS there are no users, and everybody in the namespace can read and write everything.
+  # To turn TLS off, also set insecure.
   enabled: true
   # The Secret with tls.crt, tls.key and ca.crt for all Pods. When it changes, they use it without a restart.
   secret: ""

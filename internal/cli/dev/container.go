@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -29,12 +30,15 @@ func (d *Commands) container() *cobra.Command {
 	return &cobra.Command{
 		Use: "container", Short: "Run a node with its orchestrator in a container",
 		Long: `Runs a node with its orchestrator until it is told to stop. This is what docker run IMAGE does. The
-node serves at port 7400 of all interfaces, and stores its data in /data, or in --data. If one of
-the two processes dies, the other one is stopped as well and the exit code is 1, so that the
-container can be started again.
+node serves at port 7400, and stores its data in /data, or in --data. If one of the two processes
+dies, the other one is stopped as well and the exit code is 1, so that the container can be started
+again.
 
-If the environment contains settings of a node (KVNODE_NAME, KVNODE_ORCHESTRATORS and so on), this
-command runs kvnode instead.`,
+The node has no TLS, so it serves only clients in the container. With KVNODE_INSECURE=on, it serves
+published ports and other containers, too: anyone who reaches it can read and change everything.
+
+If the environment contains other settings of a node (KVNODE_NAME, KVNODE_ORCHESTRATORS and so on),
+this command runs kvnode instead.`,
 		Example: `  kvctl dev container
   kvctl dev container --data /data`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -42,27 +46,36 @@ command runs kvnode instead.`,
 				program := filepath.Join(d.BinDir, "kvnode")
 				return fmt.Errorf("cannot run %s: %w", program, syscall.Exec(program, []string{program}, os.Environ()))
 			}
-			return devError(d.RunContainer(cmd.Context(), cmp.Or(d.data, "/data"),
-				devcluster.Settings{Nodes: 1, Orchestrators: 1, Zones: 1, Port: 7400, Listen: "0.0.0.0", Playground: true}))
+			insecure, err := parseInsecure(os.Getenv(insecureVariable))
+			if err != nil {
+				return terminal.Usagef("%s", err)
+			}
+			if !insecure {
+				stop := refuseOutside()
+				defer stop()
+			}
+			return devError(d.RunContainer(cmd.Context(), cmp.Or(d.data, "/data"), insecure,
+				devcluster.Settings{Nodes: 1, Orchestrators: 1, Zones: 1, Port: 7400, Playground: true}))
 		},
 	}
 }
 
-// configuresNode reports whether an environment contains settings of kvnode. The image itself sets the data
+// configuresNode reports whether an environment contains settings of kvnode besides insecure. The image itself sets the data
 // directory, and Kubernetes describes a Service called kvnode with variables that look like settings.
 func configuresNode(environ []string) bool {
 	for _, v := range environ {
 		name, _, _ := strings.Cut(v, "=")
 		key, ours := strings.CutPrefix(name, "KVNODE_")
-		if ours && key != "DATA_DIR" && key != "PORT" && !strings.HasPrefix(key, "PORT_") && !strings.HasPrefix(key, "SERVICE_") {
+		if ours && name != insecureVariable && key != "DATA_DIR" && key != "PORT" && !strings.HasPrefix(key, "PORT_") && !strings.HasPrefix(key, "SERVICE_") {
 			return true
 		}
 	}
 	return false
 }
 
-// RunContainer runs a cluster whose data is below a directory, until a signal arrives or a process dies.
-func (d *Commands) RunContainer(ctx context.Context, data string, settings devcluster.Settings) error {
+// RunContainer runs a cluster whose data is below a directory, until a signal arrives or a process dies. If insecure is
+// set, its node listens on all interfaces.
+func (d *Commands) RunContainer(ctx context.Context, data string, insecure bool, settings devcluster.Settings) error {
 	ctx, release := untilEndSignal(ctx)
 	defer release()
 	unlock, err := lockVolume(data)
@@ -75,6 +88,7 @@ func (d *Commands) RunContainer(ctx context.Context, data string, settings devcl
 	}
 	opts := d.options()
 	opts.Together, opts.StopTimeout = true, containerStop
+	opts.Insecure = insecure
 	dir := filepath.Join(data, "cluster") // a volume may contain lost+found
 	cluster, err := devcluster.Open(dir, opts)
 	if errors.Is(err, devcluster.ErrNoCluster) {
@@ -92,7 +106,7 @@ func (d *Commands) RunContainer(ctx context.Context, data string, settings devcl
 		hasPlayground, err = d.addPlayground(ctx, cluster)
 	}
 	if err == nil {
-		err = d.containerWelcome(data, hasPlayground)
+		err = d.containerWelcome(data, hasPlayground, insecure)
 	}
 	if err == nil {
 		err = cluster.Watch(ctx)
@@ -152,7 +166,7 @@ func explainVolume(data string, err error) error {
 }
 
 // containerWelcome says how to reach the node.
-func (d *Commands) containerWelcome(data string, hasPlayground bool) error {
+func (d *Commands) containerWelcome(data string, hasPlayground, insecure bool) error {
 	name, err := os.Hostname() // in a container, by default the beginning of its ID
 	if err != nil {
 		name = "CONTAINER"
@@ -162,18 +176,33 @@ func (d *Commands) containerWelcome(data string, hasPlayground bool) error {
 		more = fmt.Sprintf("Counters, locks, transactions and watches work in the namespace %s:\n  docker exec %s kvctl incr clicks -n %[1]s\n",
 			topology.PlaygroundNamespace, name)
 	}
+	outside := welcomeClosed
+	if insecure {
+		outside = welcomeInsecure
+	}
 	return d.Term.Print(display.Object{"endpoint", connect.DefaultEndpoint, "data", data}, func(w io.Writer) {
 		fmt.Fprintf(w, `Kvasir is ready: one node with its orchestrator, to try it and to develop against it.
 
-From the host, if the port is published (docker run -p 127.0.0.1:7400:7400 ...):
-  kvctl --endpoints 127.0.0.1:7400 put greeting hello
-Without kvctl on the host:
+In the container:
   docker exec %[1]s kvctl put greeting hello
-%[3]sIn a browser, with -p 127.0.0.1:7401:7401 as well:
-  http://127.0.0.1:7401/
+%[3]s
+%[4]s
 
-The data is in %[2]s; keep it in a volume (-v kvasir:%[2]s). There is one replica of each key and no
-TLS: anyone who can reach the port can read and write everything. To run a node of a larger cluster
-in the container, give it settings: docker run IMAGE /bin/kvnode --help lists them.`, name, data, more)
+The data is in %[2]s; keep it in a volume (-v kvasir:%[2]s). There is one replica of each key. To run a
+node of a larger cluster in the container, give it settings: docker run IMAGE /bin/kvnode --help
+lists them.`, name, data, more, outside)
 	})
 }
+
+// What the welcome says about clients outside the container.
+const (
+	welcomeClosed = `Published ports and other containers are refused, because the node has no TLS. To serve them, run
+the container with the setting insecure, and publish its ports only on loopback:
+  docker run -e KVNODE_INSECURE=on -p 127.0.0.1:7400:7400 ...`
+
+	welcomeInsecure = `From the host, if the port is published (docker run -p 127.0.0.1:7400:7400 ...):
+  kvctl --endpoints 127.0.0.1:7400 put greeting hello
+In a browser, with -p 127.0.0.1:7401:7401 as well:
+  http://127.0.0.1:7401/
+The node is insecure: it has no TLS, and anyone who can reach a port can read and write everything.`
+)

@@ -22,7 +22,7 @@ func (b *devBench) container(data string) (said *devTalk, stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- d.RunContainer(ctx, data, devcluster.Settings{Nodes: 1, Orchestrators: 1, Zones: 1, Port: b.base, Listen: devcluster.Host})
+		ended <- d.RunContainer(ctx, data, false, devcluster.Settings{Nodes: 1, Orchestrators: 1, Zones: 1, Port: b.base})
 	}()
 	b.t.Cleanup(cancel)
 	return said, func() error {
@@ -78,6 +78,7 @@ func TestDevContainerIsKvnode(t *testing.T) {
 		"KVNODE_SERVICE_HOST=10.0.0.1 KVNODE_SERVICE_PORT=7400 KVNODE_PORT=tcp://x KVNODE_PORT_7400=": false,
 		"KVNODE_DATA_DIR=/data KVNODE_ORCHESTRATORS=orch1:7390":                                       true,
 		"KVNODE_LOG__LEVEL=debug": true,
+		"KVNODE_INSECURE=on":      false,
 	} {
 		if got := dev.ConfiguresNode(strings.Fields(environ)); got != want {
 			t.Errorf("%s configures a node: %t, want %t", environ, got, want)

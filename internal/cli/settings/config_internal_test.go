@@ -32,7 +32,7 @@ func TestProcessSettingsAreKnown(t *testing.T) {
 		config reflect.Type
 		known  []string
 	}{{reflect.TypeFor[node.Config](), nodeSettings}, {reflect.TypeFor[orchestrator.Config](), orchestratorSettings}} {
-		want, known := append(yamlKeys(tc.config), "console", "console_data", "console_grafana", "stop_wait"), slices.Clone(tc.known)
+		want, known := append(yamlKeys(tc.config), "console", "console_data", "console_grafana", "stop_wait", "insecure"), slices.Clone(tc.known)
 		slices.Sort(want)
 		slices.Sort(known)
 		if !slices.Equal(want, known) {

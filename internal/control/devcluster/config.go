@@ -39,6 +39,7 @@ type nodeConfig struct {
 	TLS       secure.TLSFiles `yaml:"tls,omitempty"`
 	AdminTLS  string          `yaml:"admin_tls,omitempty"`
 	GossipKey string          `yaml:"gossip_key,omitempty"`
+	Insecure  string          `yaml:"insecure,omitempty"`
 }
 
 type orchestratorConfig struct {
@@ -182,7 +183,9 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.gatewayAddr(redisPort), HTTPListen: m.gatewayAddr(httpPort),
 		CPULimit: st.Settings.allowance(runtime.NumCPU()), TLS: s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
 	}
-	if at := st.Settings.Listen; at != "" {
+	if s.insecure {
+		const at = "0.0.0.0"
+		c.Insecure = "on"
 		c.Listen, c.Advertise = net.JoinHostPort(at, strconv.Itoa(m.Port)), c.Listen
 		c.AdminListen, c.AdminAdvertise = net.JoinHostPort(at, strconv.Itoa(m.Port+1)), c.AdminListen
 		c.RedisListen = net.JoinHostPort(at, strconv.Itoa(m.Port+redisPort)) // containers have low ports
@@ -191,12 +194,13 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 	return c
 }
 
-// writeConfig writes the configuration file of a process.
-func (st *state) writeConfig(dir, binDir string, m member) error {
+// writeConfig writes the configuration file of a process. insecure is Options.Insecure.
+func (st *state) writeConfig(dir, binDir string, m member, insecure bool) error {
 	s, err := st.securityOf(dir, m.Name)
 	if err != nil {
 		return err
 	}
+	s.insecure = insecure
 	b, err := yaml.Marshal(st.configFor(dir, binDir, m, s))
 	if err != nil {
 		return fmt.Errorf("cannot encode the configuration of %s: %w", m.Name, err)

@@ -21,14 +21,14 @@ import (
 func TestProcessesTakeTheirConfiguration(t *testing.T) {
 	slow.Test(t)
 	dir := t.TempDir()
-	st := testState()
+	st, insecure := testState(), false
 	write := func(name string) string {
 		t.Helper()
 		picked, err := st.pick([]string{name})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := st.writeConfig(dir, "/opt", picked[0].member); err != nil {
+		if err := st.writeConfig(dir, "/opt", picked[0].member, insecure); err != nil {
 			t.Fatal(err)
 		}
 		return configPath(dir, name)
@@ -68,19 +68,18 @@ func TestProcessesTakeTheirConfiguration(t *testing.T) {
 		t.Errorf("of 6 cores, one of up to 12 nodes has %v, want 0.5", got)
 	}
 
-	st.Settings.Listen = "0.0.0.0"
-	n = node.Defaults()
-	read("node2", &n)
-	n.Complete()
-	if err := n.Validate(); err != nil || n.Listen != "0.0.0.0:7410" || n.Advertise != "127.0.0.1:7410" || n.AdminListen != "0.0.0.0:7411" || n.GossipListen != "127.0.0.1:7412" {
-		t.Errorf("in a container node2 reads %+v, %v", n, err)
-	}
-
 	bin, err := programs.Today()
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.Command(filepath.Join(bin, "kvorch"), "config", "print", "--config", write("orch1")).Output()
+	insecure = true
+	out, err := exec.Command(filepath.Join(bin, "kvnode"), "config", "print", "--config", write("node2")).Output()
+	err = errors.Join(err, yaml.Unmarshal(out, &n))
+	if err != nil || n.Listen != "0.0.0.0:7410" || n.Advertise != "127.0.0.1:7410" || n.AdminListen != "0.0.0.0:7411" || n.GossipListen != "127.0.0.1:7412" {
+		t.Errorf("in a container node2 reads %+v, %v", n, err)
+	}
+
+	out, err = exec.Command(filepath.Join(bin, "kvorch"), "config", "print", "--config", write("orch1")).Output()
 	var o orchestratorConfig
 	if err = errors.Join(err, yaml.Unmarshal(out, &o)); err != nil {
 		t.Fatal(err)

@@ -24,6 +24,9 @@ type Options struct {
 	BinDir string
 	// NodeArgs are further arguments of kvnode.
 	NodeArgs []string
+	// Insecure makes nodes listen on all interfaces for clients and for admin HTTP, even without TLS. A container needs that
+	// for its published ports. It is not remembered, so it has to be asked for at every start.
+	Insecure bool
 	// Environ is the environment of new processes, from which settings of kvnode and kvorch are removed. Default:
 	// that of this process.
 	Environ []string

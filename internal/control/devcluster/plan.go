@@ -12,7 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
-// Host is the address on which every process listens, unless Settings.Listen is set. So a development cluster is not
+// Host is the address on which every process listens, unless Options.Insecure is set. So a development cluster is not
 // reachable from other machines.
 const Host = "127.0.0.1"
 
@@ -58,9 +58,6 @@ type Settings struct {
 	Database0 string `json:"database_0,omitempty"`
 	// Playground is set if the cluster comes with the namespace topology.PlaygroundNamespace. The caller creates it.
 	Playground bool `json:"playground,omitempty"`
-	// Listen is the host on which data nodes listen for clients and for admin HTTP. Default Host. Containers use
-	// another one, because their ports are published one by one.
-	Listen string `json:"listen,omitempty"`
 	// Regions are those that the nodes are spread over, separated by commas. Zones then counts the zones of each.
 	Regions string `json:"regions,omitempty"`
 	// Link is set in both clusters of a linked pair. The caller links them.

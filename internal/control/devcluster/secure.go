@@ -31,11 +31,13 @@ const (
 	renewBefore     = 30 * 24 * time.Hour
 )
 
-// security is what a process of a secure cluster needs. It is zero for others.
+// security says who may connect to a process. It is zero for one that has no TLS, and listens on loopback.
 type security struct {
 	tls       secure.TLSFiles
 	adminTLS  string
 	gossipKey string
+	// insecure is Options.Insecure.
+	insecure bool
 }
 
 // securityOf returns the files of a process. It creates what is missing, so that nodes can be added at any time, also by

@@ -60,7 +60,7 @@ func (c *Cluster) Start(ctx context.Context, names ...string) (started []string,
 		if err := ctx.Err(); err != nil {
 			return started, err
 		}
-		if err := st.writeConfig(c.dir, binDir, p.member); err != nil {
+		if err := st.writeConfig(c.dir, binDir, p.member, c.opts.Insecure); err != nil {
 			return started, err
 		}
 		if err := c.spawn(p, filepath.Join(binDir, p.binary())); err != nil {

@@ -38,6 +38,17 @@ type Config struct {
 	Process       ProcessConfig `yaml:"process"`
 	Docker        DockerConfig  `yaml:"docker"`
 	Exec          ExecConfig    `yaml:"exec"`
+
+	// Insecure is set by the process if it serves other machines without TLS. The nodes that it launches then have to do that, too.
+	Insecure bool `yaml:"-"`
+}
+
+// nodeEnvironment returns the settings that launched nodes take over from the orchestrator, as NAME=VALUE.
+func (c *Config) nodeEnvironment() []string {
+	if c.Insecure {
+		return []string{"KVNODE_INSECURE=on"}
+	}
+	return nil
 }
 
 // ProcessConfig is for processes of a development cluster on this machine.

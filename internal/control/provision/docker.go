@@ -45,6 +45,7 @@ func NewDocker(cfg Config, orchestrators []string, logger *slog.Logger) (*Docker
 	if cfg.Docker.NamePrefix == "" {
 		cfg.Docker.NamePrefix = cfg.Cluster + "-"
 	}
+	cfg.Docker.Env = append(cfg.nodeEnvironment(), cfg.Docker.Env...) // later ones win
 	return &Docker{cfg.Docker, cfg.Cluster, cfg.Timeout, orchestrators, engine, logger}, nil
 }
 

@@ -35,13 +35,15 @@ type Exec struct {
 	timeout       time.Duration
 	cluster       string
 	orchestrators []string
+	// nodeEnvironment has settings for the nodes that the hook starts.
+	nodeEnvironment []string
 }
 
 // NewExec returns the provisioner of kind exec for a cluster whose orchestrators
 // nodes reach by gRPC at the given addresses.
 // REQUIRES: cfg.Validate returned nil.
 func NewExec(cfg Config, orchestrators []string) *Exec {
-	return &Exec{command: cfg.Exec.Command, timeout: cfg.Timeout, cluster: cfg.Cluster, orchestrators: orchestrators}
+	return &Exec{command: cfg.Exec.Command, timeout: cfg.Timeout, cluster: cfg.Cluster, orchestrators: orchestrators, nodeEnvironment: cfg.nodeEnvironment()}
 }
 
 // Launch launches a node unless an instance of its name exists.
@@ -97,6 +99,7 @@ func (e *Exec) run(ctx context.Context, action string, n Node) (stdout *head, er
 		"KVASIR_ACTION="+action, "KVASIR_CLUSTER="+e.cluster,
 		"KVASIR_NODE="+n.Name, "KVASIR_ZONE="+n.Zone, fmt.Sprintf("KVASIR_INCARNATION=%d", n.Incarnation),
 		"KVASIR_ORCHESTRATORS="+strings.Join(e.orchestrators, ","))
+	cmd.Env = append(cmd.Env, e.nodeEnvironment...)
 	out, said := head{limit: maxListBytes}, tail{limit: maxErrorBytes}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), &out, &said
 	// The hook gets a process group of its own, so that what it started is killed with it.

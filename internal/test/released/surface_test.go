@@ -59,12 +59,12 @@ func TestLists(t *testing.T) {
 	}
 }
 
-// A file with every setting of a release is taken, and the defaults are what they were.
+// A file with every setting of a release is taken, and the defaults are what they were. The files have no TLS, so they need --insecure.
 func TestSettings(t *testing.T) {
 	for _, program := range []string{"kvnode", "kvorch"} {
 		now := strings.Split(settings(t, program), "\n")
 		for _, release := range releases(t, program+".yaml") {
-			if out, err := exec.Command(filepath.Join(buildToday(t), program), "config", "validate", "--config", filepath.Join(release, program+".yaml")).CombinedOutput(); err != nil {
+			if out, err := exec.Command(filepath.Join(buildToday(t), program), "config", "validate", "--insecure", "--config", filepath.Join(release, program+".yaml")).CombinedOutput(); err != nil {
 				t.Errorf("%s refuses the settings of %s: %v: %s", program, filepath.Base(release), err, out)
 			}
 			for line := range strings.Lines(read(t, release, program+".yaml")) {
@@ -88,7 +88,9 @@ func settings(t *testing.T, program string) string {
 	if err := os.WriteFile(file, []byte(required), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.Command(filepath.Join(buildToday(t), program), "config", "print", "--config", file).Output()
+	cmd := exec.Command(filepath.Join(buildToday(t), program), "config", "print", "--config", file)
+	cmd.Env = append(os.Environ(), strings.ToUpper(program)+"_INSECURE=on")
+	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("%s config print: %v", program, err)
 	}

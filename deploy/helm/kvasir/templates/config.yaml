@@ -1,6 +1,9 @@
 {{- $v := .Values }}
 {{- if and $v.tls.enabled (not (and $v.tls.secret $v.tls.gossipSecret)) }}
-{{- fail "set tls.secret and tls.gossipSecret (see docs/operate/kubernetes.md), or for a trial: --set tls.enabled=false" }}
+{{- fail "set tls.secret and tls.gossipSecret (see docs/operate/kubernetes.md), or for a trial: --set tls.enabled=false,insecure=true" }}
+{{- end }}
+{{- if not (or $v.tls.enabled (get $v "insecure")) }}
+{{- fail "without TLS, other Pods can read and change everything: enable TLS, or accept that with --set insecure=true (if you are upgrading, see the upgrade steps in docs/CHANGELOG.md)" }}
 {{- end }}
 {{- $zones := include "kvasir.zones" . | int }}
 {{- if and $zones (mod $v.nodes.replicas (max 1 $zones)) }}

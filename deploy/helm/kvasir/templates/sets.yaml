@@ -165,6 +165,9 @@ spec:
             {{- end }}
             {{- if $tls.enabled }}
             - {name: {{ $prefix }}GOSSIP_KEY, valueFrom: {secretKeyRef: {name: {{ quote $tls.gossipSecret }}, key: key}}}
+            {{- else }}
+            # Not in the file, where an older image would refuse it.
+            - {name: {{ $prefix }}INSECURE, value: "on"}
             {{- end }}
           {{- if and $isNode $.Values.nodes.envSecret }}
           envFrom: [{secretRef: {name: {{ quote $set.envSecret }}}}]

@@ -113,14 +113,14 @@ func strictly(err error) field.ErrorList {
 	return field.ErrorList{field.InternalError(nil, err)}
 }
 
-// checkSettings has today's programs read their files.
+// checkSettings has today's programs read their files. Pods without TLS get the setting insecure as a variable.
 func checkSettings(t *testing.T, files map[string]string) {
 	for program, flags := range map[string]string{
 		"kvnode": "--name shop-node-0 --advertise n:7400 --admin_advertise n:7401 --gossip_advertise n:7402", "kvorch": "--name shop-orch-0",
 	} {
 		file := filepath.Join(t.TempDir(), "settings.yaml")
 		must(0, os.WriteFile(file, []byte(files[program+".yaml"]), 0o600))
-		if out, err := exec.Command("../../../../bin/deploy/"+program, strings.Fields("config print --config "+file+" "+flags)...).CombinedOutput(); err != nil {
+		if out, err := exec.Command("../../../../bin/deploy/"+program, strings.Fields("config print --insecure --config "+file+" "+flags)...).CombinedOutput(); err != nil {
 			t.Errorf("%s, which make test-deploy builds: %v: %s", program, err, out)
 		}
 	}
@@ -147,6 +147,7 @@ func TestRefusals(t *testing.T) {
 		`nodes: {zones: [a, b]}`: "multiple of", `nodes: {zones: [a, a, b]}`: "/nodes/zones", `nodes: {settings: {stop_wait: 1h}}`: "stopWaitSeconds",
 		`nodes: {podLabels: {kvasir.io/set: other}}`: "/nodes/podLabels", `orchestrators: {podAnnotations: {inject: false}}`: "want string",
 		`autonomy: {keepClaims: 2d}`: "/autonomy/keepClaims", `externalService: {type: NodePort}`: "networkPolicy.from",
+		`insecure: false`: "--set insecure=true", `insecure: "false"`: "want boolean",
 		`nodes: {growTo: 50Gi}`: "autonomy.enabled", `autonomy: {enabled: true, scaling: {max: 5}}`: "'max' not allowed",
 		`autonomy: {enabled: true, scaling: {min_capacity: 2, max_capacity: 5}}`:     "nodes.replicas",
 		`{nodes: {zones: 3}, autonomy: {enabled: true, scaling: {max_capacity: 6}}}`: "1.35",

@@ -94,7 +94,7 @@ func TestZones(t *testing.T) {
 func TestNodeRefusesAnUnknownZone(t *testing.T) {
 	c := sets(t, "nodes: {replicas: 6, zones: 3}", "")["shop-node"].Spec.Template.Spec.Containers[0]
 	for zone, want := range map[string]string{"": "zone is empty", "eu-1a": "zone: eu-1a"} {
-		args := "config print --name n --data_dir /data --orchestrators o:7390 --advertise n:7400 --admin_advertise n:7401 --gossip_advertise n:7402 "
+		args := "config print --insecure --name n --data_dir /data --orchestrators o:7390 --advertise n:7400 --admin_advertise n:7401 --gossip_advertise n:7402 "
 		cmd := exec.Command("../../../../bin/deploy/kvnode", strings.Fields(args+strings.ReplaceAll(strings.Join(c.Args, " "), "$(KVNODE_ZONE)", zone))...)
 		cmd.Env = []string{"KVNODE_ZONE=" + zone}
 		if out, err := cmd.CombinedOutput(); (err != nil) != (zone == "") || !strings.Contains(string(out), want) {

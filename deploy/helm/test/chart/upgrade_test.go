@@ -70,6 +70,16 @@ func upgradeFrom(t *testing.T, dir string) {
 	for _, name := range []string{"trial", "secure", "everything"} {
 		given := func() values { return parse(read(dir + "/test/chart/testdata/" + name + ".yaml")) }
 		before, _, err := renderChart(released, released, given(), "")
+		if name == "trial" {
+			// Helm changes nothing if the chart cannot be rendered, so no Pod stops.
+			for _, defaultsOf := range []string{released, chart} {
+				if _, _, err := renderChart(chart, defaultsOf, given(), ""); err == nil || !strings.Contains(err.Error(), "--set insecure=true") {
+					t.Errorf("an upgrade without TLS, with the defaults of %s: %v", defaultsOf, err)
+				}
+			}
+			asReleased := given
+			given = func() values { return overlay(asReleased(), values{"insecure": true}) }
+		}
 		reused, _, failure := renderChart(chart, released, given(), "")
 		after, _, _ := render(given(), "")
 		if err != nil || failure != nil {

@@ -58,7 +58,7 @@ func TestAutonomyHeals(t *testing.T) {
 // TestContract runs the tests that all provisioners pass, with the rights of the chart. No orchestrator runs.
 func TestContract(t *testing.T) {
 	w := start(t, true)
-	w.sh(`helm install shop deploy/helm/kvasir --set image=$KVASIR_IMAGE,tls.enabled=false,autonomy.enabled=true,stopWaitSeconds=0 \
+	w.sh(`helm install shop deploy/helm/kvasir --set image=$KVASIR_IMAGE,tls.enabled=false,insecure=true,autonomy.enabled=true,stopWaitSeconds=0 \
 	--set nodes.replicas=1,orchestrators.nodeSelector.pool=none
 kubectl create token shop-orch > token && echo prod > namespace && cp certificates/apiserver.crt ca.crt`)
 	cmd := exec.Command("go", "test", "-C", "../../../..", "-count=1", "-run=^TestContract$", "./internal/control/kubernetes", "-server", w.config.Host, "-account", w.dir)

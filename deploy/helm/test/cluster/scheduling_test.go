@@ -28,9 +28,9 @@ profiles: [{plugins: {multiPoint: {disabled: [{name: VolumeBinding}, {name: Volu
 		want                          string // the first letters of the nodes' machines
 	}{
 		{"the released chart", "released/", "", "a1 a2 a3 b1 c1", true, "aaa"},
-		{"by default", "", "", "a1 a2 a3 b1 c1", true, "abc"},
-		{"machines without zones", "", "", "a1 b1 c1", false, "abc"},
-		{"three of four zones", "", "--set nodes.replicas=6,nodes.zones={b,c,d}", "a1 b1 c1 d1", true, "bbccdd"},
+		{"by default", "", "--set insecure=true", "a1 a2 a3 b1 c1", true, "abc"},
+		{"machines without zones", "", "--set insecure=true", "a1 b1 c1", false, "abc"},
+		{"three of four zones", "", "--set insecure=true,nodes.replicas=6,nodes.zones={b,c,d}", "a1 b1 c1 d1", true, "bbccdd"},
 	} {
 		pool, ctx := fmt.Sprint("pool", i), context.Background()
 		for name := range strings.FieldsSeq(tc.machines) {

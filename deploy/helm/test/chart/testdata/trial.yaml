@@ -1,1 +1,2 @@
 tls: {enabled: false}
+insecure: true
