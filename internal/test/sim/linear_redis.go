@@ -44,11 +44,7 @@ func (c *redisClient) connect() bool {
 		return false
 	}
 	c.conn = resp.New(conn)
-	commands := [][]string{{"auth", operatorToken}, {"select", linearSpace}}
-	if !c.r.cfg.checksAccess() {
-		commands = commands[1:] // the token does not exist
-	}
-	replies, _ := c.pipeline(commands...)
+	replies, _ := c.pipeline([]string{"select", linearSpace}) // the nodes know the operator by its address
 	return replies != nil
 }
 

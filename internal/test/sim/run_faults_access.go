@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -12,16 +11,12 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
-	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // revocations is the track that takes rights from clients.
 const revocations = "revocations"
 
 const readers = "readers"
-
-// operatorToken is for clients of Redis.
-const operatorToken = "kvasir_operator"
 
 // accessTimeout bounds a change of the access rules, which waits for the nodes.
 const accessTimeout = 8 * time.Second
@@ -41,8 +36,6 @@ func (r *run) turnAccessOn() {
 			edits = append(edits, ofUser(name, grant(s.Name, topology.Write)))
 		}
 	}
-	hash := sha256.Sum256([]byte(operatorToken))
-	edits = append(edits, ofUser(Operator, &adminv1.AccessEdit{Edit: &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "redis", Hash: hash[:]}}}))
 	r.allowed = r.w.TurnAccessOn(edits...)
 }
 
