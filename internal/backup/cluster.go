@@ -106,7 +106,7 @@ func (o *origin) describe() (ns Namespace, err error) {
 	if HasMoments(o.namespace) {
 		ns.Feed = clusterFeed{o.cluster, o.namespace}
 	}
-	ns.Settings, err = protojson.Marshal(o.namespace.Proto())
+	ns.Settings, err = protojson.Marshal(o.cluster.Topology.Portable(o.namespace))
 	ns.readKind()
 	return ns, err
 }

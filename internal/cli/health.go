@@ -26,8 +26,8 @@ The result depends on what the nodes report: whether they are up, can reach each
 free disk space, a correct clock and all their records.
 
   ok           every key can be read and written
-  degraded     every key can be read and written, but for example a node is down, or the cluster
-               cannot be changed
+  degraded     every key can be read and written, but for example a node is down, a namespace
+               has yet to grow to three replicas, or the cluster cannot be changed
   unavailable  some keys cannot be read or written
 
 The output also names the nodes with a problem, and nodes that hold no data yet, with the command

@@ -78,7 +78,10 @@ func drawNamespaces(l *pageView) (any, error) {
 	backup := l.backupAges(t)
 	for i, ns := range seen {
 		d.Rows[i].Status, d.Rows[i].Backup = view.HealthUnavailable, backup(ns)
-		if slices.ContainsFunc(s.health.Namespaces, func(h view.NamespaceHealthDoc) bool { return h.Name == ns.Name && h.Served() }) {
+		j := slices.IndexFunc(s.health.Namespaces, func(h view.NamespaceHealthDoc) bool { return h.Name == ns.Name && h.Served() })
+		if j >= 0 && s.health.Namespaces[j].LacksReplicas {
+			d.Rows[i].Status = view.HealthDegraded
+		} else if j >= 0 {
 			d.Rows[i].Status = view.HealthOK
 		}
 	}

@@ -80,7 +80,7 @@ func drawNow(l *pageView) (any, error) {
 	d.Findings, d.Course = slices.Concat(few(view.Shortfalls(health.Namespaces)), few(health.Remarks())), replacements(s, l.now)
 	d.Advice = slices.Concat(adviceOnDownNodes(s), few(health.Advice()))
 	for _, c := range s.Conditions {
-		if !slices.Contains([]string{clusterstate.ConditionRedundancy, clusterstate.ConditionProvision, clusterstate.ConditionStandby}, c.GetKind()) { // the findings say that
+		if !slices.Contains([]string{clusterstate.ConditionRedundancy, clusterstate.ConditionProvision, clusterstate.ConditionStandby, clusterstate.ConditionReplicas}, c.GetKind()) { // the findings say that
 			d.Course = append(d.Course, c.GetText())
 		}
 	}

@@ -109,7 +109,7 @@ missing, and fails.`,
 	l.StringVar(&f.at, "at", "", "restore the records as they were at this time, such as 14:05, or latest")
 	l.StringVar(&f.prefix, "prefix", "", "only keys that begin with this")
 	l.StringVar(&f.file, "file", "", "write the records to a file, or to stdout (-), instead of a namespace")
-	l.Var(terminal.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: as many as it had)")
+	l.Var(terminal.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: as many as it had, and up to 3 if its N was automatic)")
 	l.StringVar(&f.partition, "partition", "", "the `RULE` for partition keys, as in kvctl namespace create (default: the one that it had)")
 	l.BoolVar(&f.conditional, "conditional", false, "make the new namespace conditional, as in kvctl namespace create")
 	l.StringVar(&f.labels, "labels", "", "skip or keep values such as (list of 3), which an older kvctl saved for collections")
@@ -330,7 +330,7 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 		return err
 	}
 	if r.n > 0 {
-		settings.N = new(uint32(r.n))
+		settings.N, settings.AutomaticN = new(uint32(r.n)), false
 	}
 	for _, q := range []*string{settings.WriteQuorum, settings.ReadQuorum} {
 		if q != nil && t.Settings.Regions == "" {

@@ -259,7 +259,7 @@ func createBenchNamespace(ctx context.Context, cluster *connect.Connection) (str
 	if err != nil {
 		return "", err
 	}
-	name, settings := BenchPrefix+strings.ToLower(rand.Text()[:8]), view.SettingsLike(model.Proto())
+	name, settings := BenchPrefix+strings.ToLower(rand.Text()[:8]), view.SettingsLike(t.Portable(model))
 	settings.Conditional, settings.Partition = nil, nil
 	if feed := model.Feed; feed.On() {
 		settings.FeedMs, settings.FeedValues = new(uint64(feed.Keep.Milliseconds())), new(!feed.KeysOnly)

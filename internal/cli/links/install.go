@@ -55,7 +55,7 @@ func (p *plan) create(ctx context.Context, s *side, name string, settings *admin
 
 // replace swaps a namespace with an empty one.
 func (p *plan) replace(ctx context.Context, s *side, ns *topology.Namespace) error {
-	aside, settings := fmt.Sprintf("%.30s-replaced-%s", ns.Name, topology.EpochString(s.t.Epoch)), view.SettingsLike(ns.Proto())
+	aside, settings := fmt.Sprintf("%.30s-replaced-%s", ns.Name, topology.EpochString(s.t.Epoch)), view.SettingsLike(s.t.Portable(ns))
 	settings.FeedMs = new(uint64(ns.Feed.Keep.Milliseconds()))
 	if err := p.create(ctx, s, aside, settings); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -92,6 +93,9 @@ func (v *rollView) blocked() string {
 	}
 	for _, o := range v.operations {
 		op := o.GetOperation()
+		if strings.HasSuffix(op.GetTitle(), clusterstate.WithTheCluster) {
+			continue // the first upgraded leader may begin it in the middle of the roll, and it outlasts a restart
+		}
 		// A paused operation does not move anything.
 		if s := clusterstate.OperationState(op.GetState()); !s.Ended() && s != clusterstate.Paused {
 			return fmt.Sprintf("operation %d is in progress (%s): wait for it, or pause it with kvctl operation pause %d",

@@ -28,8 +28,6 @@ const (
 	setAside = name + "-replaced"
 	// feed is how long the playground keeps its changes.
 	feed = 24 * time.Hour
-	// narrowPatience bounds the wait for a lower N. It takes a few seconds unless a node is down.
-	narrowPatience = time.Minute
 )
 
 // On a busy machine, a process that is ready may still miss the leader's question for its version.
@@ -89,11 +87,11 @@ func Original(t *topology.Topology, ns *topology.Namespace) bool {
 
 // Unused reports whether a namespace is the original playground, and has no records.
 func Unused(ctx context.Context, cluster *connect.Connection, t *topology.Topology, ns *topology.Namespace) bool {
-	return Original(t, ns) && ns.Name != t.Database0() && isEmpty(ctx, cluster, name)
+	return Original(t, ns) && ns.Name != t.Database0() && IsEmpty(ctx, cluster, name)
 }
 
-// isEmpty reports whether a namespace is known to have no records.
-func isEmpty(ctx context.Context, cluster *connect.Connection, namespace string) bool {
+// IsEmpty reports whether a namespace is known to have no records.
+func IsEmpty(ctx context.Context, cluster *connect.Connection, namespace string) bool {
 	c, err := cluster.OpenClient(ctx, cluster.Timeout)
 	if err != nil {
 		return false
@@ -103,25 +101,6 @@ func isEmpty(ctx context.Context, cluster *connect.Connection, namespace string)
 		return false // a record, or an error
 	}
 	return true
-}
-
-// Narrow lowers N of the unused playground to a number of nodes, if no other namespace keeps the cluster from shrinking to them. It
-// reports whether it has done so.
-func Narrow(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, t *topology.Topology, nodes int) (bool, error) {
-	ns := t.Playground()
-	wider := func(other topology.Namespace) bool { return other.Name != name && other.Wide() > nodes }
-	if ns == nil || ns.N <= nodes || ns.AlsoN != 0 || slices.ContainsFunc(t.Namespaces, wider) || !Unused(ctx, cluster, t, ns) {
-		return false, nil
-	}
-	term.Sayf("lowering N of namespace %s, which has no records, from %d to %d", name, ns.N, nodes)
-	_, err := cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: name, Settings: &adminv1.NamespaceSettings{N: new(uint32(nodes))}})
-	for end := time.Now().Add(narrowPatience); err == nil && len(t.Ring[0].Slots) > nodes && time.Now().Before(end); {
-		if !terminal.Sleep(ctx, createPause) {
-			return false, ctx.Err()
-		}
-		t, err = cluster.Topology(ctx)
-	}
-	return err == nil, err
 }
 
 // Claim calls take, which gives a name to a namespace. If the unused playground has that name, it is replaced: scripts that create
@@ -141,7 +120,7 @@ func Claim(ctx context.Context, cluster *connect.Connection, wanted string, take
 	if err != nil {
 		return refusal
 	}
-	if awaitEpoch(ctx, cluster, renamed.GetEpoch()) == nil && isEmpty(ctx, cluster, setAside) {
+	if awaitEpoch(ctx, cluster, renamed.GetEpoch()) == nil && IsEmpty(ctx, cluster, setAside) {
 		refusal = take()
 	}
 	ctx = context.WithoutCancel(ctx)

@@ -15,7 +15,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -157,6 +156,7 @@ One operation runs at a time: see kvctl operation.`,
 		},
 	}
 	r.addFlags(cmd)
+	r.addFewerReplicasFlag(cmd)
 	return addApplyFlags(term, cmd, &wait)
 }
 
@@ -189,12 +189,12 @@ func planAndStart(ctx context.Context, term *terminal.Terminal, cluster *connect
 			}
 		}
 		d, err := planRing(t, r, uses)
-		if few, ok := errors.AsType[tooFewNodesError](err); ok && term.Yes && try == 0 {
-			if narrowed, err := playground.Narrow(ctx, term, cluster, t, few.left); err != nil {
+		if few, ok := errors.AsType[tooFewNodesError](err); ok && !r.lowered && r.mayLower(ctx, cluster, t, few.left) {
+			if err := r.lowerN(ctx, term, cluster, t, few.left); err != nil {
 				return err
-			} else if narrowed {
-				return planAndStart(ctx, term, cluster, r, wait) // the playground is no longer wider, so this happens once
 			}
+			r.lowered = true
+			return planAndStart(ctx, term, cluster, r, wait)
 		}
 		if err != nil {
 			return err
@@ -203,7 +203,7 @@ func planAndStart(ctx context.Context, term *terminal.Terminal, cluster *connect
 			term.Warn("nothing needs to move")
 			return nil
 		}
-		if try == 0 {
+		if try == 0 && !r.lowered {
 			if _, err := d.operation(); err != nil {
 				return err
 			}
@@ -226,6 +226,7 @@ func planAndStart(ctx context.Context, term *terminal.Terminal, cluster *connect
 }
 
 func NodeDecommission(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	r := planRequest{kind: "decommission", leave: true}
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "decommission NODE", Short: "Move a node's slots to the others, and let it leave",
@@ -235,9 +236,11 @@ after you have emptied it. A reporting node leaves once other reporting nodes ha
 sync; with the last reporting node, the copies are gone.`,
 		Example: "  kvctl node decommission node3 --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return planAndStart(cmd.Context(), term, cluster, planRequest{kind: "decommission", remove: args, leave: true}, wait)
+			r.remove = args
+			return planAndStart(cmd.Context(), term, cluster, r, wait)
 		},
 	}
+	r.addFewerReplicasFlag(cmd)
 	return addApplyFlags(term, cmd, &wait)
 }
 

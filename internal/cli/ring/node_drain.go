@@ -20,6 +20,7 @@ import (
 )
 
 func NodeDrain(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
+	r := planRequest{kind: "drain"}
 	var wait, undo bool
 	cmd := &cobra.Command{
 		Use: "drain NODE", Short: "Move the data of a node to the other nodes",
@@ -51,9 +52,11 @@ A drained node is given no data by itself. --undo ends that.`,
 			case n.Role == topology.Reporting:
 				return drainCopies(ctx, term, cluster, n, wait)
 			}
-			return planAndStart(ctx, term, cluster, planRequest{kind: "drain", remove: args}, wait)
+			r.remove = args
+			return planAndStart(ctx, term, cluster, r, wait)
 		},
 	}
+	r.addFewerReplicasFlag(cmd)
 	addApplyFlags(term, cmd, &wait)
 	cmd.Flags().BoolVar(&undo, "undo", false, "allow that a drained node is given slots or copies again")
 	return cmd

@@ -34,6 +34,8 @@ type planRequest struct {
 	// nodes leave the cluster.
 	kind  string
 	leave bool
+	// fewerReplicas allows that automatic Ns are lowered. lowered is set once that was confirmed and done.
+	fewerReplicas, lowered bool
 }
 
 func Plan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {

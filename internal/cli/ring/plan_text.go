@@ -129,6 +129,14 @@ func tooFewNodes(t *topology.Topology, left int) error {
 	if most.Wide() <= left { // the ring still has slots that no namespace uses any longer
 		return terminal.Usagef("%s would be left with slots, and vnodes have %d: try again in a moment", display.Plural(left, "node"), len(t.Ring[0].Slots))
 	}
+	wider := widerThan(t, left)
+	if i := slices.IndexFunc(wider, func(ns topology.Namespace) bool { return !t.HasAutomaticN(&ns) }); i >= 0 {
+		most = wider[i]
+	} else if left > 0 {
+		return terminal.Usagef("%s would be left with slots, and namespace %s has N=%d: "+
+			"add a node, take fewer away, or remove them with --fewer-replicas, which lowers N until the cluster grows again",
+			display.Plural(left, "node"), most.Name, most.Wide())
+	}
 	return terminal.Usagef("%s would be left with slots, and namespace %s has N=%d: "+
 		"add a node, take fewer away, or lower its N with kvctl namespace set %s --n %d",
 		display.Plural(left, "node"), most.Name, most.Wide(), most.Name, max(left, 1))

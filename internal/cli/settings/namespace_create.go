@@ -31,8 +31,8 @@ func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobr
 		Long: `Creates a namespace of one of two kinds. kvctl namespace set converts it later, while it serves.
 
 A plain one has the fastest puts and gets, and the last write wins. The defaults are N=3, or the
-number of data nodes if there are fewer; W and R quorum; read repair blocking, with chance 0; hints
-on; no TTL; reporting off; audit off; feed off.
+number of data nodes until there are three; W and R quorum; read repair blocking, with chance 0;
+hints on; no TTL; reporting off; audit off; feed off.
 
 One with --redis can do everything: counters, locks, transactions, watches, and the hashes, sets,
 lists, sorted sets and streams of Redis. It is short for --conditional --partition none --feed 10m.

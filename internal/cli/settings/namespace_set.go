@@ -37,7 +37,8 @@ commands that would cross partitions.
 
 Changing N starts an operation (see kvctl operation) that adds or removes one replica of each key at
 a time, while reads and writes continue; --wait shows its progress. If W and R are counts, strong
-reads may become weaker; the change is then refused without --allow-eventual.
+reads may become weaker; the change is then refused without --allow-eventual. An N that
+you set stays as it is. With --n auto, N grows to 3 with the cluster again.
 
 Changing W or R also starts an operation, unless reads are eventual before and after it. During the
 change writes need both the old and the new W, until no node reads with the old R. If reads will ask

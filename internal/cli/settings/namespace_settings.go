@@ -48,8 +48,8 @@ type namespaceFlags struct {
 
 func (f *namespaceFlags) add(cmd *cobra.Command) {
 	l := cmd.Flags()
-	l.Var(terminal.CountFlag(&f.n, 1, quorum.MaxN), "n",
-		fmt.Sprintf("replicas of each key, 1 to %d, and not more than there are data nodes in the ring", quorum.MaxN))
+	l.Var(terminal.Parsed(&f.n, "count|auto", parseN), "n",
+		fmt.Sprintf("replicas of each key: 1 to %d, at most one for each node in the ring; auto grows to 3 with the cluster", quorum.MaxN))
 	l.Var(terminal.QuorumFlag(&f.w), "w", "default write quorum: "+terminal.QuorumWords)
 	l.Var(terminal.QuorumFlag(&f.r), "r", "default read quorum: "+terminal.QuorumWords)
 	l.Var(terminal.RepairFlag(&f.repair), "read-repair", "what reads do about stale replicas: blocking, async or off")
@@ -72,6 +72,19 @@ func (f *namespaceFlags) add(cmd *cobra.Command) {
 	l.Var(terminal.Parsed(&f.maxBytes, "size", parseMaxBytes), "max-bytes", "limit for its keys and values, without replicas: 500MiB, 10GiB; 0 for none")
 	l.Var(terminal.Parsed(&f.evict, "refuse|evict", parseWhenFull), "when-full", "at --max-bytes: refuse writes, or evict the records that were written longest ago")
 	l.Uint64Var(&f.maxRate, "max-rate-per-node", 0, "keys a second that each node serves, where 4 KiB count as a key; 0 for no limit")
+}
+
+// automaticN stands for --n auto.
+const automaticN = -1
+
+func parseN(s string) (n int, err error) {
+	if s == "auto" {
+		return automaticN, nil
+	}
+	if err := terminal.CountFlag(&n, 1, quorum.MaxN).Set(s); err != nil {
+		return 0, fmt.Errorf("%w, or auto", err)
+	}
+	return n, nil
 }
 
 func parseMaxBytes(s string) (uint64, error) {
@@ -134,6 +147,9 @@ func (f *namespaceFlags) settings(cmd *cobra.Command) *adminv1.NamespaceSettings
 			set()
 		}
 	}
+	if f.n == automaticN {
+		s.N, s.AutomaticN = nil, true
+	}
 	return s
 }
 
@@ -150,7 +166,7 @@ func printChanged(term *terminal.Terminal, done string, pb *topologyv1.Namespace
 	doc := append(view.NamespaceDoc(&ns), "epoch", epoch, "warnings", warnings, "operation,omitempty", op.GetId())
 	return term.Print(doc, func(w io.Writer) {
 		fmt.Fprintf(w, "%s namespace %s in epoch %s\n\n", done, ns.Name, topology.EpochString(epoch))
-		display.Fields(w, namespaceFields(&ns)...)
+		display.Fields(w, namespaceFields(&ns, "")...)
 		if op == nil {
 			return
 		}

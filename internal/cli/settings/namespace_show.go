@@ -102,18 +102,21 @@ func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 				return err
 			}
 			changes := events.HistoryOrWarning(cmd.Context(), term, cluster, &adminv1.ListChangesRequest{Subject: "namespace", Name: args[0]})
-			doc := append(view.NamespaceDoc(ns), "history", display.Convert(changes, display.ChangeDoc))
+			doc := append(view.NamespaceDocIn(t, ns), "history", display.Convert(changes, display.ChangeDoc))
 			return term.Print(doc, func(w io.Writer) {
-				display.Fields(w, namespaceFields(ns)...)
+				display.Fields(w, namespaceFields(ns, view.GrowthNote(t, ns))...)
 				events.WriteHistory(w, changes)
 			})
 		},
 	}
 }
 
-// namespaceFields are a namespace's settings, for fields.
-func namespaceFields(ns *topology.Namespace) []string {
+// namespaceFields are a namespace's settings, for fields. growth is its view.GrowthNote, if that is known.
+func namespaceFields(ns *topology.Namespace, growth string) []string {
 	replicas := display.Plural(ns.N, "replica") + " of each key"
+	if growth != "" {
+		replicas += "; " + growth
+	}
 	if ns.AlsoN > 0 && ns.AlsoN != ns.N {
 		replicas += fmt.Sprintf("; N is changing, and writes also need the quorums of N=%d", ns.AlsoN)
 	}

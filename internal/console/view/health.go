@@ -59,6 +59,7 @@ type HealthDoc struct {
 	// down and remarks are lines about nodes that are down, and about others.
 	down, remarks []string
 	joins         bool // the orchestrators give slots to spares
+	lacksReplicas bool // some namespace does
 }
 
 // Assess says what can be served now.
@@ -93,6 +94,10 @@ func (v *Cluster) Assess() HealthDoc {
 	}
 	d.remarks = slices.Concat(d.remarks, d.Provisioner, d.Standbys)
 	d.Namespaces = NamespaceHealth(v.Topology, availability)
+	v.assessReplicas(&d)
+	if d.lacksReplicas {
+		d.Status = HealthDegraded
+	}
 	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 || slices.ContainsFunc(d.Links, LinkDoc.Interrupted) {
 		d.Status = HealthDegraded
 	}
@@ -146,6 +151,8 @@ func (v *Cluster) summary(d *HealthDoc) string {
 		return "a link with another cluster is interrupted; " + service
 	case slices.ContainsFunc(d.Links, LinkDoc.FarBehind):
 		return "a link with another cluster is far behind; " + service
+	case d.lacksReplicas:
+		return "some keys have too few replicas to survive the failure of a node; " + service
 	}
 	return service
 }

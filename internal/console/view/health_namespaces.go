@@ -19,6 +19,8 @@ type NamespaceHealthDoc struct {
 	NotReadable int    `json:"vnodes_not_readable"`
 	// HeldUp counts the vnodes whose writes wait for a copy for reports that does not accept them.
 	HeldUp int `json:"vnodes_held_up"`
+	// LacksReplicas is set if N is automatic, and less than the nodes allow.
+	LacksReplicas bool `json:"lacks_replicas,omitempty"`
 	// SharingZones counts those whose replicas lie in fewer zones than they could.
 	SharingZones  int `json:"vnodes_sharing_zones"`
 	N, W, R       int `json:"-"`

@@ -17,10 +17,19 @@ import (
 )
 
 // SettingsLike returns the settings that make a new namespace like another one. It is writable and has no limits, so that it can be filled.
+// REQUIRES: ns comes from Topology.Portable, or the caller sets N.
 func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
 	s := &adminv1.NamespaceSettings{
 		N: &ns.N, ReadRepair: &ns.ReadRepair, RepairChance: &ns.RepairChance, Hints: &ns.Hints, TtlMs: &ns.TtlMs, Audit: &ns.Audit,
 		Conditional: &ns.Conditional,
+	}
+	if ns.GetN() < topology.DefaultN && topology.NChoice(ns.GetNChoice()) != topology.NChosen {
+		majority := quorum.Majority.String()
+		if ns.GetWriteQuorum() == majority && ns.GetReadQuorum() == majority && ns.GetRegions() == "" {
+			s.N = nil
+		} else { // its quorums may be meant for this N, so the orchestrators have to raise it
+			s.AutomaticN = true
+		}
 	}
 	if ns.GetPartition() != "" {
 		s.Partition = &ns.Partition
@@ -38,7 +47,12 @@ func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
 }
 
 func NamespaceDocs(t *topology.Topology) []display.Object {
-	return display.Convert(t.Namespaces, func(ns topology.Namespace) display.Object { return NamespaceDoc(&ns) })
+	return display.Convert(t.Namespaces, func(ns topology.Namespace) display.Object { return NamespaceDocIn(t, &ns) })
+}
+
+// NamespaceDocIn is NamespaceDoc with what depends on the cluster.
+func NamespaceDocIn(t *topology.Topology, ns *topology.Namespace) display.Object {
+	return append(NamespaceDoc(ns), "n_grows,omitempty", GrowthNote(t, ns) != "")
 }
 
 func NamespaceDoc(ns *topology.Namespace) display.Object {
@@ -96,6 +110,9 @@ func SizesOf(nodes []*adminv1.GetNodeUseResponse, counted []*adminv1.NamespaceUs
 func NamespaceNotes(t *topology.Topology, ns *topology.Namespace) (notes []string) {
 	if ns.Name == t.Database0() {
 		notes = append(notes, "database 0")
+	}
+	if note := GrowthNote(t, ns); note != "" {
+		notes = append(notes, note)
 	}
 	if of := t.NamespaceByID(ns.Replaces); of != nil {
 		notes = append(notes, "is being filled to replace "+of.Name)

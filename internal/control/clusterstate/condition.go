@@ -23,6 +23,8 @@ const (
 	ConditionProvision = "provision"
 	// ConditionStandby: standbys that are far behind or out of reach, a line each.
 	ConditionStandby = "standby"
+	// ConditionReplicas: why namespaces do not grow with the cluster at present.
+	ConditionReplicas = "replicas"
 )
 
 // Condition describes a state of the cluster that lasts for a while, such as a lack of replicas.

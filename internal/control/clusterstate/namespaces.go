@@ -1,6 +1,7 @@
 package clusterstate
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -60,6 +61,20 @@ func (d *draft) createNamespace(c *topologyv1.CreateNamespace) error {
 	return nil
 }
 
+// NamespaceMutations returns the mutations that change a namespace. If its NChoice changes, they turn another setting over and back.
+func NamespaceMutations(from, to *topology.Namespace) (all []*topologyv1.Mutation) {
+	update := func(ns topology.Namespace) {
+		all = append(all, &topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns.Proto()}}})
+	}
+	if to.NChoice != from.NChoice {
+		other := *to
+		other.Hints = !from.Hints
+		update(other)
+	}
+	update(*to)
+	return all
+}
+
 func (d *draft) updateNamespace(u *topologyv1.UpdateNamespace) error {
 	ns, err := topology.NamespaceFromProto(u.GetNamespace())
 	if err != nil {
@@ -91,9 +106,14 @@ func (d *draft) updateNamespace(u *topologyv1.UpdateNamespace) error {
 	case ns.Feed.On():
 		ns.Feed.Since, ns.Feed.FromCreation = d.Topology.Epoch, false
 	}
+	// Older orchestrators drop NChoice, from their commands and from their state. All orchestrators must count the same epochs, so
+	// NChoice changes only together with another field: see NamespaceMutations.
+	choice := cmp.Or(ns.NChoice, old.NChoice)
+	ns.NChoice = old.NChoice
 	if ns == old {
 		return nil
 	}
+	ns.NChoice = choice
 	ns.ChangedEpoch = d.Topology.Epoch
 	d.Topology.Namespaces = slices.Clone(d.Topology.Namespaces)
 	d.Topology.Namespaces[i] = ns

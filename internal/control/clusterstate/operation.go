@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -81,6 +82,19 @@ const (
 
 // OfNamespace reports whether an operation changes a namespace, and has no moves.
 func (o *Operation) OfNamespace() bool { return o.Kind == KindReplicas || o.Kind == KindQuorums }
+
+// WithTheCluster ends the title of an operation on a namespace whose N is automatic. A field would be lost in older orchestrators.
+const WithTheCluster = ", with the cluster"
+
+// FollowsCluster reports whether an operation adapts a namespace with an automatic N to the number of nodes.
+func (o *Operation) FollowsCluster() bool {
+	return o.OfNamespace() && strings.HasSuffix(o.Title, WithTheCluster)
+}
+
+// IsGrowth reports whether the leader has begun an operation so that a namespace grows with the cluster.
+func (o *Operation) IsGrowth() bool {
+	return o.FollowsCluster() && (o.Kind == KindQuorums || o.TargetN > o.FromN)
+}
 
 // Backups and restores are listed among the operations, though they are no changes of the ring. The identifiers of such changes
 // are smaller than theirs.

@@ -107,7 +107,7 @@ func (s controlService) ChangeAccess(ctx context.Context, r *adminv1.ChangeAcces
 // changeFor is change for the request of a person or an application, whom the history names.
 func (o *Orchestrator) changeFor(ctx context.Context, decide func(*clusterstate.State) (*topologyv1.Command, error)) (applied, error) {
 	by := access.From(ctx)
-	return o.change(ctx, func(s *clusterstate.State) (*topologyv1.Command, error) {
+	return o.changeBeforeGrowth(ctx, func(s *clusterstate.State) (*topologyv1.Command, error) {
 		cmd, err := decide(s)
 		if c := cmd.GetChange(); c != nil {
 			if c.By = by.User; by.Process {

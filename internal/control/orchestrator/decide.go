@@ -40,7 +40,7 @@ func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topology
 	}
 	v.grace = grace(s, v)
 	for _, loop := range []func(*clusterstate.State, view) *topologyv1.Command{
-		noteHealth, noteConditions, noteProvisions, correctSettings, keepTime, changeCopies, unblock, changeRing, recoverNodes, joinSpares, rebalance,
+		noteHealth, noteConditions, noteProvisions, correctSettings, keepTime, changeCopies, stopGrowth, unblock, changeRing, recoverNodes, joinSpares, growNamespaces, rebalance,
 	} {
 		if cmd := loop(s, v); cmd != nil {
 			return cmd, nil
@@ -100,6 +100,7 @@ func formRing(t *topology.Topology, nodes []*topology.Node) (*topologyv1.Command
 	}
 	mutations := []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_SetRing{SetRing: ring}}}
 	for _, ns := range t.FoundingNamespaces(n) {
+		ns.NChoice = t.DefaultNChoice(&ns)
 		mutations = append(mutations, &topologyv1.Mutation{Kind: &topologyv1.Mutation_CreateNamespace{CreateNamespace: &topologyv1.CreateNamespace{Namespace: ns.Proto()}}})
 	}
 	return command(t, "ring", "", fmt.Sprintf("formed: %d vnodes on %d nodes, namespace default with N=%d", t.Vnodes, len(nodes), n), mutations...), nil
@@ -181,27 +182,45 @@ func updateNamespace(t *topology.Topology, name string, set topology.NamespaceSe
 			return nil, nil, err
 		}
 	}
-	changes := wanted.ChangesFrom(t.Namespace(name))
-	if wanted.N != ns.N {
+	old := t.Namespace(name)
+	changes := wanted.ChangesFrom(old)
+	switch {
+	case wanted.N != ns.N:
 		changes = append(changes, fmt.Sprintf("the number of replicas goes from %d to %d", ns.N, wanted.N))
+	case set.AutomaticN:
+		changes = append(changes, "N is automatic")
+	case t.HasAutomaticN(old) && !t.HasAutomaticN(&wanted):
+		changes = append(changes, fmt.Sprintf("N stays %d", ns.N))
 	}
-	cmd := command(t, "namespace", name, "set: "+cmp.Or(strings.Join(changes, ", "), "as before"),
-		&topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns.Proto()}}})
+	cmd := command(t, "namespace", name, "set: "+cmp.Or(strings.Join(changes, ", "), "as before"), clusterstate.NamespaceMutations(old, &ns)...)
 	cmd.Level = levelOf(&ns)
+	op := operationTo(&ns, &wanted)
+	if op == nil {
+		return cmd, warnings, nil
+	}
+	if op.GetKind() == clusterstate.KindQuorums {
+		cmd.Change.What += "; an operation changes the quorums"
+	} else if set.AutomaticN {
+		op.Title += clusterstate.WithTheCluster
+	}
+	cmd.Mutations = append(cmd.Mutations, &topologyv1.Mutation{Kind: &topologyv1.Mutation_StartOperation{StartOperation: &topologyv1.StartOperation{Operation: op}}})
+	return cmd, warnings, nil
+}
+
+// operationTo returns the operation that gives a namespace the N or the quorums of another one, or nil if it has them.
+func operationTo(ns, wanted *topology.Namespace) *topologyv1.Operation {
 	op := &topologyv1.Operation{NamespaceId: ns.ID}
 	switch {
 	case wanted.N != ns.N:
 		op.Kind, op.TargetN = clusterstate.KindReplicas, uint32(wanted.N)
-		op.Title = fmt.Sprintf("N of namespace %s from %d to %d", name, ns.N, wanted.N)
+		op.Title = fmt.Sprintf("N of namespace %s from %d to %d", ns.Name, ns.N, wanted.N)
 	case wanted.W != ns.W || wanted.R != ns.R:
-		cmd.Change.What += "; an operation changes the quorums"
 		op.Kind, op.TargetWriteQuorum, op.TargetReadQuorum = clusterstate.KindQuorums, wanted.W.String(), wanted.R.String()
-		op.Title = fmt.Sprintf("W and R of namespace %s from %s and %s to %s and %s", name, ns.W, ns.R, wanted.W, wanted.R)
+		op.Title = fmt.Sprintf("W and R of namespace %s from %s and %s to %s and %s", ns.Name, ns.W, ns.R, wanted.W, wanted.R)
 	default:
-		return cmd, warnings, nil
+		return nil
 	}
-	cmd.Mutations = append(cmd.Mutations, &topologyv1.Mutation{Kind: &topologyv1.Mutation_StartOperation{StartOperation: &topologyv1.StartOperation{Operation: op}}})
-	return cmd, warnings, nil
+	return op
 }
 
 // dropNamespace returns the command that drops a namespace.

@@ -222,6 +222,7 @@ func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
 	out.Conditional, out.Partition, out.FeedValues, out.ReadOnly = pb.Conditional, pb.Partition, pb.FeedValues, pb.ReadOnly
 	out.OneRoundTrip, out.ProposerRegion = pb.OneRoundTrip, pb.ProposerRegion
 	out.MaxBytes, out.Evict, out.MaxRatePerNode = pb.MaxBytes, pb.Evict, pb.MaxRatePerNode
+	out.AutomaticN = pb.GetAutomaticN()
 	return out
 }
 
@@ -277,7 +278,11 @@ func (s controlService) UpdateNamespace(ctx context.Context, r *adminv1.UpdateNa
 			return nil, kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "namespace %s has changed since you read it, in epoch %s", ns.Name, topology.EpochString(ns.ChangedEpoch)).
 				With("namespace", ns.Name).With("changed_epoch", ns.ChangedEpoch)
 		}
-		cmd, warnings, err = updateNamespace(t, r.GetName(), settings(r.GetSettings()), r.GetAllowEventual())
+		set := settings(r.GetSettings())
+		if err := checkNotGrowing(state, r.GetName(), set); err != nil {
+			return nil, err
+		}
+		cmd, warnings, err = updateNamespace(t, r.GetName(), set, r.GetAllowEventual())
 		return cmd, err
 	})
 	if err != nil {

@@ -20,7 +20,7 @@ func (t *Topology) Behind(st *adminv1.NodeStatus, repair *adminv1.GetRepairStatu
 		return "is connecting to " + t.NodeName(st.GetConnecting()[0])
 	case repair.GetDirtyVnodes() > 0:
 		return "is comparing " + parse.Plural(repair.GetDirtyVnodes(), "vnode") + " whose hints were lost"
-	case slices.ContainsFunc(st.GetFillings(), func(f *adminv1.Filling) bool { return !f.GetComplete() }):
+	case slices.ContainsFunc(st.GetFillings(), t.awaitsFilling):
 		return "is being filled"
 	}
 	for _, h := range st.GetHints() {
@@ -29,4 +29,11 @@ func (t *Topology) Behind(st *adminv1.NodeStatus, repair *adminv1.GetRepairStatu
 		}
 	}
 	return ""
+}
+
+// awaitsFilling reports whether a replica that reads rely on is incomplete. One that a namespace is only gaining is not of that kind, and
+// its filling continues after a restart.
+func (t *Topology) awaitsFilling(f *adminv1.Filling) bool {
+	ns := t.NamespaceByID(f.GetNamespaceId())
+	return !f.GetComplete() && (ns == nil || ns.Change != Widening)
 }

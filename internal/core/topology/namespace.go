@@ -86,6 +86,8 @@ type Namespace struct {
 	Floor   hlc.Timestamp
 	Origin  uint32
 	Standby Standby
+	// NChoice is for Topology.HasAutomaticN.
+	NChoice NChoice
 }
 
 // NChange says whether N grows or shrinks, or that W and R change.
@@ -213,6 +215,8 @@ type NamespaceSettings struct {
 	// These are the fields of Limits.
 	MaxBytes, MaxRatePerNode *uint64
 	Evict                    *bool
+	// AutomaticN lets N grow with the cluster. If N is given, too, it holds only until then.
+	AutomaticN bool
 }
 
 // DefaultN is the default N, if there are enough nodes and no regions.
@@ -233,6 +237,9 @@ func (t *Topology) NewNamespace(name string, set NamespaceSettings) (ns Namespac
 	layout := t.LayoutInUse()
 	ns = defaultsOf(name, min(cmp.Or(layout.Width(), DefaultN), len(t.Members())))
 	ns.Layout = layout
+	if set.N == nil && !set.AutomaticN {
+		ns.NChoice = t.DefaultNChoice(&ns)
+	}
 	ns.Conditional = set.Conditional != nil && *set.Conditional
 	if err := set.applyTo(&ns); err != nil {
 		return ns, nil, err
@@ -241,6 +248,7 @@ func (t *Topology) NewNamespace(name string, set NamespaceSettings) (ns Namespac
 		return ns, nil, err
 	}
 	ns.LeastWriteAcks = ns.Need(ns.W)
+	ns.NChoice = t.nChoiceAfter(&ns, set)
 	return ns, ns.Warnings(), nil
 }
 
@@ -284,6 +292,10 @@ func (t *Topology) ChangedNamespace(name string, set NamespaceSettings, allowEve
 	if err := set.applyTo(&wanted); err != nil {
 		return ns, wanted, nil, err
 	}
+	if set.AutomaticN && set.N == nil {
+		wanted.N = min(old.N, cmp.Or(old.Layout.Width(), DefaultN))
+	}
+	wanted.NChoice = t.nChoiceAfter(&wanted, set)
 	if wanted.Partition != old.Partition {
 		return ns, wanted, nil, Refuse(Precondition, "PARTITION_IS_FIXED",
 			fmt.Sprintf("the partition rule of namespace %s changes only by a conversion: use kvctl namespace set %[1]s --partition %s", name, wanted.Partition), "namespace", name)

@@ -191,6 +191,7 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		Floor:          hlc.Timestamp(pb.GetFloor()),
 		Origin:         pb.GetOrigin(),
 		Standby:        StandbyFromProto(pb.GetStandby()),
+		NChoice:        NChoice(pb.GetNChoice()),
 	}, nil
 }
 
@@ -239,6 +240,7 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		Floor:           uint64(ns.Floor),
 		Origin:          ns.Origin,
 		Standby:         ns.Standby.Proto(),
+		NChoice:         topologyv1.NChoice(ns.NChoice),
 	}
 }
 

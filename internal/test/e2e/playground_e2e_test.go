@@ -154,7 +154,7 @@ func TestE2EPlaygroundShrinks(t *testing.T) {
 	s.want(0, "kvctl dev --detach --nodes 2 --port $P")
 	s.want(2, "kvctl node decommission node2 --yes", "namespace default has N=2", "!lowering")
 	s.want(0, "kvctl namespace set default --n 1 --wait; kvctl put k v -n playground")
-	s.want(2, "kvctl node decommission node2 --yes", "namespace playground has N=2")
+	s.want(2, "kvctl node decommission node2 --yes", "has N=2", "--fewer-replicas", "!lowering")
 	s.want(0, "kvctl del k -n playground; kvctl node decommission node2 --yes --wait; kvctl incr n -n playground", "lowering N")
 }
 

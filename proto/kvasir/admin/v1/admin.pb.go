@@ -1755,8 +1755,11 @@ type NamespaceSettings struct {
 	MaxBytes       *uint64 `protobuf:"varint,19,opt,name=max_bytes,json=maxBytes,proto3,oneof" json:"max_bytes,omitempty"`
 	Evict          *bool   `protobuf:"varint,20,opt,name=evict,proto3,oneof" json:"evict,omitempty"`
 	MaxRatePerNode *uint64 `protobuf:"varint,21,opt,name=max_rate_per_node,json=maxRatePerNode,proto3,oneof" json:"max_rate_per_node,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// n grows to 3 with the cluster, as in a namespace that was created without n. If n is given,
+	// too, it holds only until then.
+	AutomaticN    bool `protobuf:"varint,22,opt,name=automatic_n,json=automaticN,proto3" json:"automatic_n,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NamespaceSettings) Reset() {
@@ -1934,6 +1937,13 @@ func (x *NamespaceSettings) GetMaxRatePerNode() uint64 {
 		return *x.MaxRatePerNode
 	}
 	return 0
+}
+
+func (x *NamespaceSettings) GetAutomaticN() bool {
+	if x != nil {
+		return x.AutomaticN
+	}
+	return false
 }
 
 type CreateNamespaceRequest struct {
@@ -7759,7 +7769,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06region\x18\x10 \x01(\tR\x06region\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
-	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xd3\t\n" +
+	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xf4\t\n" +
 	"\x11NamespaceSettings\x12\x11\n" +
 	"\x01n\x18\x01 \x01(\rH\x00R\x01n\x88\x01\x01\x12&\n" +
 	"\fwrite_quorum\x18\x02 \x01(\tH\x01R\vwriteQuorum\x88\x01\x01\x12$\n" +
@@ -7786,7 +7796,9 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x0fproposer_region\x18\x12 \x01(\tH\x11R\x0eproposerRegion\x88\x01\x01\x12 \n" +
 	"\tmax_bytes\x18\x13 \x01(\x04H\x12R\bmaxBytes\x88\x01\x01\x12\x19\n" +
 	"\x05evict\x18\x14 \x01(\bH\x13R\x05evict\x88\x01\x01\x12.\n" +
-	"\x11max_rate_per_node\x18\x15 \x01(\x04H\x14R\x0emaxRatePerNode\x88\x01\x01B\x04\n" +
+	"\x11max_rate_per_node\x18\x15 \x01(\x04H\x14R\x0emaxRatePerNode\x88\x01\x01\x12\x1f\n" +
+	"\vautomatic_n\x18\x16 \x01(\bR\n" +
+	"automaticNB\x04\n" +
 	"\x02_nB\x0f\n" +
 	"\r_write_quorumB\x0e\n" +
 	"\f_read_quorumB\x0e\n" +

@@ -243,6 +243,58 @@ func (ReadRepairMode) EnumDescriptor() ([]byte, []int) {
 	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{3}
 }
 
+// NChoice says whether somebody has chosen the n of a namespace.
+type NChoice int32
+
+const (
+	// n is automatic if it is at most 3, and at least 3 or the number of founding nodes.
+	NChoice_N_CHOICE_UNSPECIFIED NChoice = 0
+	NChoice_N_CHOICE_CHOSEN      NChoice = 1
+	// n grows to 3 with the cluster.
+	NChoice_N_CHOICE_AUTOMATIC NChoice = 2
+)
+
+// Enum value maps for NChoice.
+var (
+	NChoice_name = map[int32]string{
+		0: "N_CHOICE_UNSPECIFIED",
+		1: "N_CHOICE_CHOSEN",
+		2: "N_CHOICE_AUTOMATIC",
+	}
+	NChoice_value = map[string]int32{
+		"N_CHOICE_UNSPECIFIED": 0,
+		"N_CHOICE_CHOSEN":      1,
+		"N_CHOICE_AUTOMATIC":   2,
+	}
+)
+
+func (x NChoice) Enum() *NChoice {
+	p := new(NChoice)
+	*p = x
+	return p
+}
+
+func (x NChoice) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (NChoice) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvasir_topology_v1_topology_proto_enumTypes[4].Descriptor()
+}
+
+func (NChoice) Type() protoreflect.EnumType {
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[4]
+}
+
+func (x NChoice) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use NChoice.Descriptor instead.
+func (NChoice) EnumDescriptor() ([]byte, []int) {
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{4}
+}
+
 // Cutover is a stage of a namespace that is about to be replaced.
 type Cutover int32
 
@@ -287,11 +339,11 @@ func (x Cutover) String() string {
 }
 
 func (Cutover) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[4].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[5].Descriptor()
 }
 
 func (Cutover) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[4]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[5]
 }
 
 func (x Cutover) Number() protoreflect.EnumNumber {
@@ -300,7 +352,7 @@ func (x Cutover) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cutover.Descriptor instead.
 func (Cutover) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{4}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
 }
 
 // AuditMode says which requests for a namespace's records the nodes note in their audit logs.
@@ -339,11 +391,11 @@ func (x AuditMode) String() string {
 }
 
 func (AuditMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[5].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[6].Descriptor()
 }
 
 func (AuditMode) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[5]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[6]
 }
 
 func (x AuditMode) Number() protoreflect.EnumNumber {
@@ -352,7 +404,7 @@ func (x AuditMode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditMode.Descriptor instead.
 func (AuditMode) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
 }
 
 type ReportingPolicy int32
@@ -395,11 +447,11 @@ func (x ReportingPolicy) String() string {
 }
 
 func (ReportingPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[6].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[7].Descriptor()
 }
 
 func (ReportingPolicy) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[6]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[7]
 }
 
 func (x ReportingPolicy) Number() protoreflect.EnumNumber {
@@ -408,7 +460,7 @@ func (x ReportingPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReportingPolicy.Descriptor instead.
 func (ReportingPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
 }
 
 // NChange says whether the number of replicas of a namespace is changing, by one, or its quorums
@@ -456,11 +508,11 @@ func (x NChange) String() string {
 }
 
 func (NChange) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[7].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[8].Descriptor()
 }
 
 func (NChange) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[7]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[8]
 }
 
 func (x NChange) Number() protoreflect.EnumNumber {
@@ -469,7 +521,7 @@ func (x NChange) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NChange.Descriptor instead.
 func (NChange) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
 }
 
 // AccessMode says whether nodes and orchestrators check who may do what.
@@ -508,11 +560,11 @@ func (x AccessMode) String() string {
 }
 
 func (AccessMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[8].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[9].Descriptor()
 }
 
 func (AccessMode) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[8]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[9]
 }
 
 func (x AccessMode) Number() protoreflect.EnumNumber {
@@ -521,7 +573,7 @@ func (x AccessMode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AccessMode.Descriptor instead.
 func (AccessMode) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
 }
 
 // Right is something that a user may be allowed to do.
@@ -572,11 +624,11 @@ func (x Right) String() string {
 }
 
 func (Right) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[9].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[10].Descriptor()
 }
 
 func (Right) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[9]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[10]
 }
 
 func (x Right) Number() protoreflect.EnumNumber {
@@ -585,7 +637,7 @@ func (x Right) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Right.Descriptor instead.
 func (Right) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
 }
 
 // JoinPolicy says who gives slots to spares. Unspecified means auto with an auto_scaling_group, and
@@ -623,11 +675,11 @@ func (x JoinPolicy) String() string {
 }
 
 func (JoinPolicy) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[10].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[11].Descriptor()
 }
 
 func (JoinPolicy) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[10]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[11]
 }
 
 func (x JoinPolicy) Number() protoreflect.EnumNumber {
@@ -636,7 +688,7 @@ func (x JoinPolicy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JoinPolicy.Descriptor instead.
 func (JoinPolicy) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_topology_v1_topology_proto_rawDescGZIP(), []int{11}
 }
 
 type Standby_Role int32
@@ -675,11 +727,11 @@ func (x Standby_Role) String() string {
 }
 
 func (Standby_Role) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[11].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[12].Descriptor()
 }
 
 func (Standby_Role) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[11]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[12]
 }
 
 func (x Standby_Role) Number() protoreflect.EnumNumber {
@@ -725,11 +777,11 @@ func (x Rebalance_Policy) String() string {
 }
 
 func (Rebalance_Policy) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[12].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[13].Descriptor()
 }
 
 func (Rebalance_Policy) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[12]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[13]
 }
 
 func (x Rebalance_Policy) Number() protoreflect.EnumNumber {
@@ -774,11 +826,11 @@ func (x NodeHealth_State) String() string {
 }
 
 func (NodeHealth_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_kvasir_topology_v1_topology_proto_enumTypes[13].Descriptor()
+	return file_kvasir_topology_v1_topology_proto_enumTypes[14].Descriptor()
 }
 
 func (NodeHealth_State) Type() protoreflect.EnumType {
-	return &file_kvasir_topology_v1_topology_proto_enumTypes[13]
+	return &file_kvasir_topology_v1_topology_proto_enumTypes[14]
 }
 
 func (x NodeHealth_State) Number() protoreflect.EnumNumber {
@@ -1169,6 +1221,7 @@ type Namespace struct {
 	Origin uint32 `protobuf:"varint,32,opt,name=origin,proto3" json:"origin,omitempty"`
 	// Absent unless it has a standby, or is one.
 	Standby       *Standby `protobuf:"bytes,33,opt,name=standby,proto3" json:"standby,omitempty"`
+	NChoice       NChoice  `protobuf:"varint,34,opt,name=n_choice,json=nChoice,proto3,enum=kvasir.topology.v1.NChoice" json:"n_choice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1432,6 +1485,13 @@ func (x *Namespace) GetStandby() *Standby {
 		return x.Standby
 	}
 	return nil
+}
+
+func (x *Namespace) GetNChoice() NChoice {
+	if x != nil {
+		return x.NChoice
+	}
+	return NChoice_N_CHOICE_UNSPECIFIED
 }
 
 // Standby is the role of a namespace in a pair with one of another cluster.
@@ -3710,7 +3770,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xb3\t\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xeb\t\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3748,7 +3808,8 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"copierTerm\x12\x14\n" +
 	"\x05floor\x18\x1f \x01(\x06R\x05floor\x12\x16\n" +
 	"\x06origin\x18  \x01(\rR\x06origin\x125\n" +
-	"\astandby\x18! \x01(\v2\x1b.kvasir.topology.v1.StandbyR\astandby\"\xcb\x01\n" +
+	"\astandby\x18! \x01(\v2\x1b.kvasir.topology.v1.StandbyR\astandby\x126\n" +
+	"\bn_choice\x18\" \x01(\x0e2\x1b.kvasir.topology.v1.NChoiceR\anChoice\"\xcb\x01\n" +
 	"\aStandby\x124\n" +
 	"\x04role\x18\x01 \x01(\x0e2 .kvasir.topology.v1.Standby.RoleR\x04role\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12\x1e\n" +
@@ -3986,7 +4047,11 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x1cREAD_REPAIR_MODE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19READ_REPAIR_MODE_BLOCKING\x10\x01\x12\x1a\n" +
 	"\x16READ_REPAIR_MODE_ASYNC\x10\x02\x12\x18\n" +
-	"\x14READ_REPAIR_MODE_OFF\x10\x03*v\n" +
+	"\x14READ_REPAIR_MODE_OFF\x10\x03*P\n" +
+	"\aNChoice\x12\x18\n" +
+	"\x14N_CHOICE_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fN_CHOICE_CHOSEN\x10\x01\x12\x16\n" +
+	"\x12N_CHOICE_AUTOMATIC\x10\x02*v\n" +
 	"\aCutover\x12\x17\n" +
 	"\x13CUTOVER_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11CUTOVER_ANNOUNCED\x10\x01\x12\x13\n" +
@@ -4042,121 +4107,123 @@ func file_kvasir_topology_v1_topology_proto_rawDescGZIP() []byte {
 	return file_kvasir_topology_v1_topology_proto_rawDescData
 }
 
-var file_kvasir_topology_v1_topology_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
+var file_kvasir_topology_v1_topology_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
 var file_kvasir_topology_v1_topology_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_kvasir_topology_v1_topology_proto_goTypes = []any{
 	(Role)(0),                     // 0: kvasir.topology.v1.Role
 	(Phase)(0),                    // 1: kvasir.topology.v1.Phase
 	(CopyState)(0),                // 2: kvasir.topology.v1.CopyState
 	(ReadRepairMode)(0),           // 3: kvasir.topology.v1.ReadRepairMode
-	(Cutover)(0),                  // 4: kvasir.topology.v1.Cutover
-	(AuditMode)(0),                // 5: kvasir.topology.v1.AuditMode
-	(ReportingPolicy)(0),          // 6: kvasir.topology.v1.ReportingPolicy
-	(NChange)(0),                  // 7: kvasir.topology.v1.NChange
-	(AccessMode)(0),               // 8: kvasir.topology.v1.AccessMode
-	(Right)(0),                    // 9: kvasir.topology.v1.Right
-	(JoinPolicy)(0),               // 10: kvasir.topology.v1.JoinPolicy
-	(Standby_Role)(0),             // 11: kvasir.topology.v1.Standby.Role
-	(Rebalance_Policy)(0),         // 12: kvasir.topology.v1.Rebalance.Policy
-	(NodeHealth_State)(0),         // 13: kvasir.topology.v1.NodeHealth.State
-	(*Node)(nil),                  // 14: kvasir.topology.v1.Node
-	(*Slot)(nil),                  // 15: kvasir.topology.v1.Slot
-	(*Vnode)(nil),                 // 16: kvasir.topology.v1.Vnode
-	(*Copy)(nil),                  // 17: kvasir.topology.v1.Copy
-	(*Namespace)(nil),             // 18: kvasir.topology.v1.Namespace
-	(*Standby)(nil),               // 19: kvasir.topology.v1.Standby
-	(*NamespaceLimits)(nil),       // 20: kvasir.topology.v1.NamespaceLimits
-	(*Feed)(nil),                  // 21: kvasir.topology.v1.Feed
-	(*Reporting)(nil),             // 22: kvasir.topology.v1.Reporting
-	(*HealthChecks)(nil),          // 23: kvasir.topology.v1.HealthChecks
-	(*Settings)(nil),              // 24: kvasir.topology.v1.Settings
-	(*Backups)(nil),               // 25: kvasir.topology.v1.Backups
-	(*Grant)(nil),                 // 26: kvasir.topology.v1.Grant
-	(*User)(nil),                  // 27: kvasir.topology.v1.User
-	(*AccessRole)(nil),            // 28: kvasir.topology.v1.AccessRole
-	(*Token)(nil),                 // 29: kvasir.topology.v1.Token
-	(*RevokedCertificate)(nil),    // 30: kvasir.topology.v1.RevokedCertificate
-	(*Access)(nil),                // 31: kvasir.topology.v1.Access
-	(*AccessChange)(nil),          // 32: kvasir.topology.v1.AccessChange
-	(*RevokedCertificates)(nil),   // 33: kvasir.topology.v1.RevokedCertificates
-	(*AutoScalingGroup)(nil),      // 34: kvasir.topology.v1.AutoScalingGroup
-	(*Rebalance)(nil),             // 35: kvasir.topology.v1.Rebalance
-	(*Orchestrator)(nil),          // 36: kvasir.topology.v1.Orchestrator
-	(*Link)(nil),                  // 37: kvasir.topology.v1.Link
-	(*Topology)(nil),              // 38: kvasir.topology.v1.Topology
-	(*TopologyDelta)(nil),         // 39: kvasir.topology.v1.TopologyDelta
-	(*VnodeChange)(nil),           // 40: kvasir.topology.v1.VnodeChange
-	(*NodeHealth)(nil),            // 41: kvasir.topology.v1.NodeHealth
-	(*GetTopologyRequest)(nil),    // 42: kvasir.topology.v1.GetTopologyRequest
-	(*GetTopologyResponse)(nil),   // 43: kvasir.topology.v1.GetTopologyResponse
-	(*WatchTopologyRequest)(nil),  // 44: kvasir.topology.v1.WatchTopologyRequest
-	(*WatchTopologyResponse)(nil), // 45: kvasir.topology.v1.WatchTopologyResponse
-	nil,                           // 46: kvasir.topology.v1.Settings.ValuesEntry
+	(NChoice)(0),                  // 4: kvasir.topology.v1.NChoice
+	(Cutover)(0),                  // 5: kvasir.topology.v1.Cutover
+	(AuditMode)(0),                // 6: kvasir.topology.v1.AuditMode
+	(ReportingPolicy)(0),          // 7: kvasir.topology.v1.ReportingPolicy
+	(NChange)(0),                  // 8: kvasir.topology.v1.NChange
+	(AccessMode)(0),               // 9: kvasir.topology.v1.AccessMode
+	(Right)(0),                    // 10: kvasir.topology.v1.Right
+	(JoinPolicy)(0),               // 11: kvasir.topology.v1.JoinPolicy
+	(Standby_Role)(0),             // 12: kvasir.topology.v1.Standby.Role
+	(Rebalance_Policy)(0),         // 13: kvasir.topology.v1.Rebalance.Policy
+	(NodeHealth_State)(0),         // 14: kvasir.topology.v1.NodeHealth.State
+	(*Node)(nil),                  // 15: kvasir.topology.v1.Node
+	(*Slot)(nil),                  // 16: kvasir.topology.v1.Slot
+	(*Vnode)(nil),                 // 17: kvasir.topology.v1.Vnode
+	(*Copy)(nil),                  // 18: kvasir.topology.v1.Copy
+	(*Namespace)(nil),             // 19: kvasir.topology.v1.Namespace
+	(*Standby)(nil),               // 20: kvasir.topology.v1.Standby
+	(*NamespaceLimits)(nil),       // 21: kvasir.topology.v1.NamespaceLimits
+	(*Feed)(nil),                  // 22: kvasir.topology.v1.Feed
+	(*Reporting)(nil),             // 23: kvasir.topology.v1.Reporting
+	(*HealthChecks)(nil),          // 24: kvasir.topology.v1.HealthChecks
+	(*Settings)(nil),              // 25: kvasir.topology.v1.Settings
+	(*Backups)(nil),               // 26: kvasir.topology.v1.Backups
+	(*Grant)(nil),                 // 27: kvasir.topology.v1.Grant
+	(*User)(nil),                  // 28: kvasir.topology.v1.User
+	(*AccessRole)(nil),            // 29: kvasir.topology.v1.AccessRole
+	(*Token)(nil),                 // 30: kvasir.topology.v1.Token
+	(*RevokedCertificate)(nil),    // 31: kvasir.topology.v1.RevokedCertificate
+	(*Access)(nil),                // 32: kvasir.topology.v1.Access
+	(*AccessChange)(nil),          // 33: kvasir.topology.v1.AccessChange
+	(*RevokedCertificates)(nil),   // 34: kvasir.topology.v1.RevokedCertificates
+	(*AutoScalingGroup)(nil),      // 35: kvasir.topology.v1.AutoScalingGroup
+	(*Rebalance)(nil),             // 36: kvasir.topology.v1.Rebalance
+	(*Orchestrator)(nil),          // 37: kvasir.topology.v1.Orchestrator
+	(*Link)(nil),                  // 38: kvasir.topology.v1.Link
+	(*Topology)(nil),              // 39: kvasir.topology.v1.Topology
+	(*TopologyDelta)(nil),         // 40: kvasir.topology.v1.TopologyDelta
+	(*VnodeChange)(nil),           // 41: kvasir.topology.v1.VnodeChange
+	(*NodeHealth)(nil),            // 42: kvasir.topology.v1.NodeHealth
+	(*GetTopologyRequest)(nil),    // 43: kvasir.topology.v1.GetTopologyRequest
+	(*GetTopologyResponse)(nil),   // 44: kvasir.topology.v1.GetTopologyResponse
+	(*WatchTopologyRequest)(nil),  // 45: kvasir.topology.v1.WatchTopologyRequest
+	(*WatchTopologyResponse)(nil), // 46: kvasir.topology.v1.WatchTopologyResponse
+	nil,                           // 47: kvasir.topology.v1.Settings.ValuesEntry
 }
 var file_kvasir_topology_v1_topology_proto_depIdxs = []int32{
 	0,  // 0: kvasir.topology.v1.Node.role:type_name -> kvasir.topology.v1.Role
 	1,  // 1: kvasir.topology.v1.Slot.phase:type_name -> kvasir.topology.v1.Phase
-	15, // 2: kvasir.topology.v1.Vnode.slots:type_name -> kvasir.topology.v1.Slot
-	17, // 3: kvasir.topology.v1.Vnode.copies:type_name -> kvasir.topology.v1.Copy
+	16, // 2: kvasir.topology.v1.Vnode.slots:type_name -> kvasir.topology.v1.Slot
+	18, // 3: kvasir.topology.v1.Vnode.copies:type_name -> kvasir.topology.v1.Copy
 	2,  // 4: kvasir.topology.v1.Copy.state:type_name -> kvasir.topology.v1.CopyState
 	3,  // 5: kvasir.topology.v1.Namespace.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
-	7,  // 6: kvasir.topology.v1.Namespace.change:type_name -> kvasir.topology.v1.NChange
-	22, // 7: kvasir.topology.v1.Namespace.reporting:type_name -> kvasir.topology.v1.Reporting
-	5,  // 8: kvasir.topology.v1.Namespace.audit:type_name -> kvasir.topology.v1.AuditMode
-	21, // 9: kvasir.topology.v1.Namespace.feed:type_name -> kvasir.topology.v1.Feed
-	20, // 10: kvasir.topology.v1.Namespace.limits:type_name -> kvasir.topology.v1.NamespaceLimits
-	4,  // 11: kvasir.topology.v1.Namespace.cutover:type_name -> kvasir.topology.v1.Cutover
-	19, // 12: kvasir.topology.v1.Namespace.standby:type_name -> kvasir.topology.v1.Standby
-	11, // 13: kvasir.topology.v1.Standby.role:type_name -> kvasir.topology.v1.Standby.Role
-	6,  // 14: kvasir.topology.v1.Reporting.policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	23, // 15: kvasir.topology.v1.Settings.health_checks:type_name -> kvasir.topology.v1.HealthChecks
-	34, // 16: kvasir.topology.v1.Settings.auto_scaling_group:type_name -> kvasir.topology.v1.AutoScalingGroup
-	10, // 17: kvasir.topology.v1.Settings.join:type_name -> kvasir.topology.v1.JoinPolicy
-	35, // 18: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
-	8,  // 19: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
-	25, // 20: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
-	46, // 21: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
-	9,  // 22: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
-	26, // 23: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
-	29, // 24: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
-	26, // 25: kvasir.topology.v1.AccessRole.grants:type_name -> kvasir.topology.v1.Grant
-	27, // 26: kvasir.topology.v1.Access.users:type_name -> kvasir.topology.v1.User
-	28, // 27: kvasir.topology.v1.Access.roles:type_name -> kvasir.topology.v1.AccessRole
-	30, // 28: kvasir.topology.v1.Access.revoked:type_name -> kvasir.topology.v1.RevokedCertificate
-	27, // 29: kvasir.topology.v1.AccessChange.users:type_name -> kvasir.topology.v1.User
-	28, // 30: kvasir.topology.v1.AccessChange.roles:type_name -> kvasir.topology.v1.AccessRole
-	33, // 31: kvasir.topology.v1.AccessChange.revoked:type_name -> kvasir.topology.v1.RevokedCertificates
-	30, // 32: kvasir.topology.v1.RevokedCertificates.certificates:type_name -> kvasir.topology.v1.RevokedCertificate
-	12, // 33: kvasir.topology.v1.Rebalance.policy:type_name -> kvasir.topology.v1.Rebalance.Policy
-	14, // 34: kvasir.topology.v1.Topology.nodes:type_name -> kvasir.topology.v1.Node
-	16, // 35: kvasir.topology.v1.Topology.ring:type_name -> kvasir.topology.v1.Vnode
-	18, // 36: kvasir.topology.v1.Topology.namespaces:type_name -> kvasir.topology.v1.Namespace
-	24, // 37: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
-	36, // 38: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	31, // 39: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
-	37, // 40: kvasir.topology.v1.Topology.links:type_name -> kvasir.topology.v1.Link
-	14, // 41: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
-	40, // 42: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
-	18, // 43: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
-	24, // 44: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
-	36, // 45: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
-	32, // 46: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
-	16, // 47: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
-	13, // 48: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
-	38, // 49: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	39, // 50: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	38, // 51: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
-	41, // 52: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
-	39, // 53: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
-	42, // 54: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
-	44, // 55: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
-	43, // 56: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
-	45, // 57: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
-	56, // [56:58] is the sub-list for method output_type
-	54, // [54:56] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	8,  // 6: kvasir.topology.v1.Namespace.change:type_name -> kvasir.topology.v1.NChange
+	23, // 7: kvasir.topology.v1.Namespace.reporting:type_name -> kvasir.topology.v1.Reporting
+	6,  // 8: kvasir.topology.v1.Namespace.audit:type_name -> kvasir.topology.v1.AuditMode
+	22, // 9: kvasir.topology.v1.Namespace.feed:type_name -> kvasir.topology.v1.Feed
+	21, // 10: kvasir.topology.v1.Namespace.limits:type_name -> kvasir.topology.v1.NamespaceLimits
+	5,  // 11: kvasir.topology.v1.Namespace.cutover:type_name -> kvasir.topology.v1.Cutover
+	20, // 12: kvasir.topology.v1.Namespace.standby:type_name -> kvasir.topology.v1.Standby
+	4,  // 13: kvasir.topology.v1.Namespace.n_choice:type_name -> kvasir.topology.v1.NChoice
+	12, // 14: kvasir.topology.v1.Standby.role:type_name -> kvasir.topology.v1.Standby.Role
+	7,  // 15: kvasir.topology.v1.Reporting.policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	24, // 16: kvasir.topology.v1.Settings.health_checks:type_name -> kvasir.topology.v1.HealthChecks
+	35, // 17: kvasir.topology.v1.Settings.auto_scaling_group:type_name -> kvasir.topology.v1.AutoScalingGroup
+	11, // 18: kvasir.topology.v1.Settings.join:type_name -> kvasir.topology.v1.JoinPolicy
+	36, // 19: kvasir.topology.v1.Settings.rebalance:type_name -> kvasir.topology.v1.Rebalance
+	9,  // 20: kvasir.topology.v1.Settings.access:type_name -> kvasir.topology.v1.AccessMode
+	26, // 21: kvasir.topology.v1.Settings.backups:type_name -> kvasir.topology.v1.Backups
+	47, // 22: kvasir.topology.v1.Settings.values:type_name -> kvasir.topology.v1.Settings.ValuesEntry
+	10, // 23: kvasir.topology.v1.Grant.rights:type_name -> kvasir.topology.v1.Right
+	27, // 24: kvasir.topology.v1.User.grants:type_name -> kvasir.topology.v1.Grant
+	30, // 25: kvasir.topology.v1.User.tokens:type_name -> kvasir.topology.v1.Token
+	27, // 26: kvasir.topology.v1.AccessRole.grants:type_name -> kvasir.topology.v1.Grant
+	28, // 27: kvasir.topology.v1.Access.users:type_name -> kvasir.topology.v1.User
+	29, // 28: kvasir.topology.v1.Access.roles:type_name -> kvasir.topology.v1.AccessRole
+	31, // 29: kvasir.topology.v1.Access.revoked:type_name -> kvasir.topology.v1.RevokedCertificate
+	28, // 30: kvasir.topology.v1.AccessChange.users:type_name -> kvasir.topology.v1.User
+	29, // 31: kvasir.topology.v1.AccessChange.roles:type_name -> kvasir.topology.v1.AccessRole
+	34, // 32: kvasir.topology.v1.AccessChange.revoked:type_name -> kvasir.topology.v1.RevokedCertificates
+	31, // 33: kvasir.topology.v1.RevokedCertificates.certificates:type_name -> kvasir.topology.v1.RevokedCertificate
+	13, // 34: kvasir.topology.v1.Rebalance.policy:type_name -> kvasir.topology.v1.Rebalance.Policy
+	15, // 35: kvasir.topology.v1.Topology.nodes:type_name -> kvasir.topology.v1.Node
+	17, // 36: kvasir.topology.v1.Topology.ring:type_name -> kvasir.topology.v1.Vnode
+	19, // 37: kvasir.topology.v1.Topology.namespaces:type_name -> kvasir.topology.v1.Namespace
+	25, // 38: kvasir.topology.v1.Topology.settings:type_name -> kvasir.topology.v1.Settings
+	37, // 39: kvasir.topology.v1.Topology.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	32, // 40: kvasir.topology.v1.Topology.access:type_name -> kvasir.topology.v1.Access
+	38, // 41: kvasir.topology.v1.Topology.links:type_name -> kvasir.topology.v1.Link
+	15, // 42: kvasir.topology.v1.TopologyDelta.nodes:type_name -> kvasir.topology.v1.Node
+	41, // 43: kvasir.topology.v1.TopologyDelta.vnodes:type_name -> kvasir.topology.v1.VnodeChange
+	19, // 44: kvasir.topology.v1.TopologyDelta.namespaces:type_name -> kvasir.topology.v1.Namespace
+	25, // 45: kvasir.topology.v1.TopologyDelta.settings:type_name -> kvasir.topology.v1.Settings
+	37, // 46: kvasir.topology.v1.TopologyDelta.orchestrators:type_name -> kvasir.topology.v1.Orchestrator
+	33, // 47: kvasir.topology.v1.TopologyDelta.access:type_name -> kvasir.topology.v1.AccessChange
+	17, // 48: kvasir.topology.v1.VnodeChange.vnode:type_name -> kvasir.topology.v1.Vnode
+	14, // 49: kvasir.topology.v1.NodeHealth.state:type_name -> kvasir.topology.v1.NodeHealth.State
+	39, // 50: kvasir.topology.v1.GetTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	40, // 51: kvasir.topology.v1.GetTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	39, // 52: kvasir.topology.v1.WatchTopologyResponse.topology:type_name -> kvasir.topology.v1.Topology
+	42, // 53: kvasir.topology.v1.WatchTopologyResponse.health:type_name -> kvasir.topology.v1.NodeHealth
+	40, // 54: kvasir.topology.v1.WatchTopologyResponse.delta:type_name -> kvasir.topology.v1.TopologyDelta
+	43, // 55: kvasir.topology.v1.TopologyService.GetTopology:input_type -> kvasir.topology.v1.GetTopologyRequest
+	45, // 56: kvasir.topology.v1.TopologyService.WatchTopology:input_type -> kvasir.topology.v1.WatchTopologyRequest
+	44, // 57: kvasir.topology.v1.TopologyService.GetTopology:output_type -> kvasir.topology.v1.GetTopologyResponse
+	46, // 58: kvasir.topology.v1.TopologyService.WatchTopology:output_type -> kvasir.topology.v1.WatchTopologyResponse
+	57, // [57:59] is the sub-list for method output_type
+	55, // [55:57] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_topology_v1_topology_proto_init() }
@@ -4169,7 +4236,7 @@ func file_kvasir_topology_v1_topology_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_topology_v1_topology_proto_rawDesc), len(file_kvasir_topology_v1_topology_proto_rawDesc)),
-			NumEnums:      14,
+			NumEnums:      15,
 			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
