@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -65,7 +66,9 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 	for i, r := range records {
 		rec := record.Record{Kind: record.Value, Version: versionOf(r.GetVersion()), ExpiresAt: c.cfg.Clock.FromClients(int64(r.GetExpiresAtMs())), Payload: r.GetValue()}
 		err := checkRawKey(ns, r.GetKey(), true)
-		if size, limit := len(r.GetValue()), topology.HardMaxValue; err == nil && size > limit {
+		// The row of a collection is larger than its largest member.
+		ofCollection := ns.HasHeads() && (partition.IsPage(r.GetKey()) || partition.IsCompound(r.GetValue()))
+		if size, limit := len(r.GetValue()), topology.HardMaxValue; err == nil && size > limit && !ofCollection {
 			err = badRequest("value", size, limit, "value has %d bytes: the limit is %d; %s", size, limit, topology.RaiseValues(size))
 		}
 		if err == nil && rec.Version.IsZero() {
@@ -87,7 +90,11 @@ func (c *Coordinator) restored(t *topology.Topology, ns *topology.Namespace, rec
 		out[v] = append(out[v], &replicav1.Entry{Key: r.GetKey(), Record: record.Encode(rec)})
 		size += len(r.GetKey()) + len(r.GetValue())
 	}
-	if limit := topology.HardMaxBatch; size > limit {
+	limit := topology.HardMaxBatch
+	if ns.HasHeads() { // the row of a sorted set has its largest member twice
+		limit = caspaxos.MaxProposalBytes
+	}
+	if size > limit {
 		return nil, badRequest("records", size, limit, "the records have %d bytes: the limit is %d", size, limit)
 	}
 	return out, nil
