@@ -97,7 +97,7 @@ say_how() {
 		  bin/kvctl context add $COMPOSE_PROJECT_NAME --endpoints $endpoint,127.0.0.1:${KVASIR_PORT_2:-7510} --use
 		  bin/kvctl put greeting hello
 		  curl localhost:${KVASIR_HTTP_1:-7505}/v1/kv/default/greeting
-		  redis-cli -p ${KVASIR_REDIS_1:-7504} get greeting
+		  redis-cli -p ${KVASIR_REDIS_1:-7504} incr visits
 		make compose-down stops it and deletes its data.
 	END
 }

@@ -2,7 +2,7 @@
 # Works with docker-compose 1.29 and Compose v2. From the host:
 #   bin/kvctl --endpoints 127.0.0.1:7500,127.0.0.1:7510 put greeting hello
 #   curl localhost:7505/v1/kv/default/greeting
-#   redis-cli -p 7504 get greeting
+#   redis-cli -p 7504 incr visits
 #
 # The labels are what a provisioner of kind docker knows the nodes by. Its cluster is
 # the project's name, which is the directory's, compose, unless COMPOSE_PROJECT_NAME

@@ -74,6 +74,7 @@ plain() {
 	bin/kvctl --endpoints 127.0.0.1:7700 put greeting hello
 	expect hello bin/kvctl --endpoints 127.0.0.1:7700 get greeting
 	expect hello kvctl get greeting -r all
+	kvctl put greeting hello -n redis >/dev/null
 	# \$5 and hello: what a client of Redis gets, without one
 	expect "\$5 hello" sh -c "printf 'get greeting\\r\\nquit\\r\\n' | timeout 10 bash -c 'exec 3<>/dev/tcp/127.0.0.1/7704; cat >&3; head -2 <&3' | tr -d '\\r' | xargs"
 	if command -v curl >/dev/null; then expect hello curl -sS --noproxy "*" localhost:7705/v1/kv/default/greeting; fi

@@ -19,8 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
-// checkpointKey belongs to no database, so clients of Redis do not see it.
-const checkpointKey = database.Begin + "follower"
+const checkpointKey = database.Checkpoint
 
 // checkpoint says what a namespace has of a Redis. It is stored as JSON.
 type checkpoint struct {

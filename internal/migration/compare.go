@@ -212,7 +212,7 @@ func Compare(ctx context.Context, r *Redis, n Namespace, progress func(Compariso
 // count counts a key of a Redis and a namespace, and describes it.
 func (c *Comparison) count(r *Redis, u unequal, busy bool) Difference {
 	number, key, _ := database.Split([]byte(u.a.key))
-	d := Difference{Database: int(number) + max(r.Database, 0), Key: string(key), Busy: busy, Lacking: u.lacking}
+	d := Difference{Database: number + max(r.Database, 0), Key: string(key), Busy: busy, Lacking: u.lacking}
 	if busy {
 		c.Busy++
 	} else {

@@ -22,7 +22,7 @@ func (f *follower) flush(ctx context.Context, shard, number int) error {
 	}
 	return f.deleteKeys(ctx, database.Number(max(number, 0)).Prefix(), func(stored string) bool {
 		in, key, _ := database.Split([]byte(stored))
-		return (number == AllDatabases || number == int(in)) && f.owns(shard, string(key))
+		return (number == AllDatabases || number == in) && f.owns(shard, string(key))
 	})
 }
 

@@ -101,15 +101,7 @@ func (r *Redis) stored(number int, key string) (string, error) {
 	if number >= database.Count {
 		return "", dump.Refusal(fmt.Sprintf("it is in database %d, and a namespace has 16: move that into a namespace of its own, with /%[1]d at the end of the address", number))
 	}
-	return StoredKey(database.Number(number), key)
-}
-
-// StoredKey returns the key of a namespace with databases for a key of one of them. The error is a dump.Refusal.
-func StoredKey(number database.Number, key string) (string, error) {
-	if number == 0 && key >= database.Begin && key < database.End {
-		return "", dump.Refusal("keys that begin with __db@ and a digit stand for those of other databases: rename it")
-	}
-	return string(number.Stored([]byte(key))), nil
+	return string(database.Number(number).Stored([]byte(key))), nil
 }
 
 // has reports whether a key of a namespace belongs into the databases that are wanted.
@@ -201,7 +193,7 @@ func (s *redisStore) run(ctx context.Context, commands []command) ([]any, error)
 	replies := make([]any, len(commands))
 	for at, indexes := range groups(commands, func(key string) [2]int {
 		number, plain, _ := database.Split([]byte(key))
-		return [2]int{s.layout.shardOf(string(plain)), int(number) + max(s.Database, 0)}
+		return [2]int{s.layout.shardOf(string(plain)), number + max(s.Database, 0)}
 	}) {
 		conn, err := s.conns[at[0]], s.use(at[0], at[1])
 		if _, refused := err.(redis.Error); refused {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
-	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 )
@@ -246,10 +245,10 @@ func (f *follower) adapt(number int, words []string) [][]string {
 	case "rename", "renamenx", "copy":
 		f.expiries.moved = append(f.expiries.moved, words[2])
 	case "sort":
-		for i := 2; i+1 < len(words) && f.from.Database == AllDatabases; i++ {
+		for i := 2; i+1 < len(words); i++ {
 			if option := strings.ToLower(words[i]); option == "by" || option == "get" || option == "store" {
 				if i++; option != "store" && strings.Contains(words[i], "*") {
-					words[i] = string(database.Number(number).Prefix()) + words[i]
+					words[i], _ = f.from.stored(number, words[i]) // the command's keys are in the same database
 				}
 			}
 		}

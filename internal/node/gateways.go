@@ -91,7 +91,7 @@ func (n *Node) startGateways() {
 	}
 	if g.redisListener != nil {
 		serve(redis.New(redis.Config{
-			Client: g.client.Load, Topology: n.fence.Topology, RaiseLevel: n.raiseLevel, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
+			Client: g.client.Load, Topology: n.fence.Topology, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 			MemoryBytes: n.cfg.MemoryBytes, Lookups: &g.lookups, Roster: g.roster, SharesReads: n.coordinator.SharesReads, SlowLog: n.slowLog, Quota: n.quota,
 			Crossings: &g.crossings, AwaitThrottle: n.coordinator.AwaitThrottle,

@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/database0"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
@@ -312,6 +313,17 @@ func (r *restore) sayPlan(plan *backup.Plan, order backup.Order) {
 	}
 }
 
+// restoreLimits gives a namespace the limits that the point's namespace had. The records matter more, so a failure is only a warning.
+func (r *restore) restoreLimits(ctx context.Context, name string) {
+	_, _, limits, err := restoredSettings(r.point.Namespace)
+	if limits != nil {
+		_, err = r.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: name, Settings: limits})
+	}
+	if err != nil && !terminal.LacksNamespace(err, name) {
+		r.term.Warn("the namespace had limits, which cannot be set: %s\nTo try again, see kvctl namespace set --help", kverror.AsError(err).Message)
+	}
+}
+
 // restoreNamespace restores the point under a name. If that was begun before, it continues.
 func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 	ns, id := r.point.Namespace, r.point.Backup.ID
@@ -319,10 +331,11 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if present := t.Namespace(name); present != nil && !playground.Unused(ctx, r.cluster, t, present) {
+	settings, feed, _, err := restoredSettings(ns)
+	replacesDatabase0 := name == topology.RedisNamespace && settings.GetConditional() && database0.Unused(ctx, r.cluster, t)
+	if present := t.Namespace(name); present != nil && !replacesDatabase0 && !playground.Unused(ctx, r.cluster, t, present) {
 		return fmt.Errorf("namespace %s exists: restore it under another name with --as, and use kvctl namespace swap", name)
 	}
-	settings, feed, limits, err := restoredSettings(ns)
 	if err == nil {
 		err = r.checkFit(ctx)
 	}
@@ -400,17 +413,19 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 				kverror.AsError(err).Message, name, time.Duration(feed.GetFeedMs())*time.Millisecond)
 		}
 	}
-	if limits != nil {
-		_, err := r.cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: partial, Settings: limits})
-		if err != nil && !terminal.LacksNamespace(err, partial) {
-			r.term.Warn("the namespace had limits, which cannot be set: %s\nTo try again, see kvctl namespace set --help", kverror.AsError(err).Message)
-		}
-	}
 	var resp *adminv1.RenameNamespaceResponse
-	err = playground.Claim(ctx, r.cluster, name, func() (err error) {
-		resp, err = r.cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: partial, To: name})
+	rename := func(to string) (err error) {
+		resp, err = r.cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: partial, To: to})
 		return err
-	})
+	}
+	if replacesDatabase0 && r.cluster.IsEmpty(ctx, name) { // the restore may have taken hours
+		if err = database0.Replace(ctx, r.term, r.cluster, rename); err == nil {
+			r.restoreLimits(ctx, name)
+		}
+	} else {
+		r.restoreLimits(ctx, partial)
+		err = playground.Claim(ctx, r.cluster, name, func() error { return rename(name) })
+	}
 	if overtaken := restoreOvertaken(ctx, r.cluster, err, name, partial); overtaken != nil {
 		return overtaken
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/database0"
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
@@ -46,11 +47,17 @@ func (r *restore) restoreCluster(ctx context.Context, id string, at time.Time) (
 	checked := state.Settings["access"]
 	delete(state.Settings, "access")
 	delete(state.Settings, "backup.target")
-	delete(state.Settings, "regions")                                // they are about the nodes of the old cluster
-	database0, hasDatabase0 := state.Settings[topology.KeyDatabase0] // it follows its namespace
+	delete(state.Settings, "regions")                                   // they are about the nodes of the old cluster
+	oldDatabase0, hasDatabase0 := state.Settings[topology.KeyDatabase0] // it follows its namespace
 	delete(state.Settings, topology.KeyDatabase0)
 	if _, err := r.cluster.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: state.Settings}); err != nil {
 		return fmt.Errorf("the settings cannot be restored: %w", err)
+	}
+	// A database 0 that the old cluster did not have would hide the restored one from users whose home it is.
+	if ns := t.NamespaceByID(database0.ID); ns != nil && founded(t, ns) && ns.Name != oldDatabase0 {
+		if err := database0.GiveWay(ctx, r.term, r.cluster, t, topology.DefaultNamespace); err != nil {
+			return fmt.Errorf("the settings cannot be restored: %w", err)
+		}
 	}
 	for _, text := range r.selection.Shortfalls {
 		r.term.Warn("%s", text)
@@ -66,10 +73,10 @@ func (r *restore) restoreCluster(ctx context.Context, id string, at time.Time) (
 	if t, err = r.cluster.FormedTopology(ctx); err != nil {
 		return err
 	}
-	if hasDatabase0 && database0 != "-" && database0 != "" && t.Namespace(database0) == nil {
-		r.lacks(fmt.Sprintf("namespace %s was database 0 of Redis: once it exists, run kvctl config set %s %[1]s", database0, topology.KeyDatabase0))
+	if hasDatabase0 && oldDatabase0 != "-" && oldDatabase0 != "" && t.Namespace(oldDatabase0) == nil {
+		r.lacks(fmt.Sprintf("namespace %s was database 0 of Redis: once it exists, run kvctl config set %s %[1]s", oldDatabase0, topology.KeyDatabase0))
 	} else if hasDatabase0 {
-		values := map[string]string{topology.KeyDatabase0: database0}
+		values := map[string]string{topology.KeyDatabase0: oldDatabase0}
 		if _, err := r.cluster.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
 			return fmt.Errorf("the settings cannot be restored: %w", err)
 		}
@@ -113,7 +120,7 @@ func (r *restore) lacks(shortfalls ...string) {
 
 // founded reports whether a cluster has had a namespace from the beginning: default, or database 0 of Redis.
 func founded(t *topology.Topology, ns *topology.Namespace) bool {
-	return ns.ID == topology.FoundingNamespaceID || ns.ID == topology.FoundingNamespaceID+1 && ns.Name == t.Settings.Database0
+	return ns.ID == topology.FoundingNamespaceID || (ns.ID == database0.ID && ns.Name == t.Settings.Database0)
 }
 
 // checkNew returns an error if a cluster has anything but what an interrupted restore has left.
@@ -190,6 +197,7 @@ func (r *restore) restoreOneOfAll(ctx context.Context, ns *backup.Namespace) err
 	}
 	_, err = r.cluster.Leader().RenameNamespace(ctx, &adminv1.RenameNamespaceRequest{Name: ns.Name, To: name, Swap: true})
 	if err == nil {
+		r.restoreLimits(ctx, ns.Name) // they have stayed with the other name
 		r.term.Sayf("namespace %s now has the restored records", ns.Name)
 	}
 	return err

@@ -51,9 +51,9 @@ The directory --data holds the configuration, data and logs of the cluster. With
 already holds a cluster, that cluster is started again, with its data, its settings and the nodes
 that were added. Without --detach the command runs until Ctrl-C, and reports processes that die.
 
-A new cluster has two namespaces. default stores values. playground is conditional and has a feed,
-so counters, locks, transactions and watches work there, too. Clients of Redis select it as
-database 15.
+A new cluster has three namespaces. default stores values. redis is database 0 for Redis clients.
+playground is conditional and has a feed, so counters, locks, transactions and watches work there,
+too. Redis clients select it as database 15.
 
 While the cluster runs it has a context (see kvctl context), which becomes the current one: dev, or
 dev-BASE, such as dev-8400, for a cluster that runs beside another one.
@@ -98,10 +98,8 @@ last.`,
 		"let the orchestrators replace dead nodes and scale the cluster, by launching and stopping kvnode processes")
 	l.Float64Var(&f.CPULimit, "cpu-limit", 0, "CPU cores that count as 100% utilization of a node "+
 		"(default: all; with --autonomy, an equal part for each of the most nodes that there may be)")
-	l.StringVar(&f.Database0, "database-0", "", "conditional namespace that clients of Redis use as database 0, "+
-		"which allows INCR, SET NX and locks (default: namespace default)")
-	l.BoolVar(&f.Playground, "playground", true,
-		"give a new cluster the namespace playground; turn it off if versions without feeds are to join the cluster")
+	l.StringVar(&f.Database0, "database-0", "", "name of the namespace that Redis clients use as database 0 (default: redis)")
+	l.BoolVar(&f.Playground, "playground", true, "give a new cluster the namespace playground")
 	l.BoolVar(&f.Secure, "secure", false,
 		"encrypt all connections with certificates made on the spot, and check who may do what; you are the user admin")
 	l.StringVar(&f.Regions, "regions", "", "regions that the cluster is spread over, such as eu,us,ap; each gets 3 nodes unless --nodes is given")

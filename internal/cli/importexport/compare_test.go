@@ -82,8 +82,9 @@ func TestCompareOfFaithfulCopies(t *testing.T) {
 	r.do("zadd near 190.442429848 a")
 	r.do("zadd times 1767225600.123457 a")
 	r.do("set __db@3__:k v")
-	f.Run(compare...).Want(t, 1, "3 different", "stand for those of other databases")
-	run(r.url()).Want(t, 1, "stand for those of other databases")
+	f.Run(compare...).Want(t, 1, "3 different", `0  "__db@3__:k"  only in Redis`)
+	run(r.url()).Want(t, 0, "6 keys stored")
+	f.Run(compare...).Want(t, 0, "equal: 6 keys")
 }
 
 func TestCompareOfWhatKvasirLacks(t *testing.T) {

@@ -1,6 +1,9 @@
 package importexport_test
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 // hosted are the flags of a Redis that forbids replication, and does not show its settings.
 var hosted = []string{"--rename-command", "psync", "", "--rename-command", "config", ""}
@@ -42,7 +45,7 @@ func TestFollowingEventsOfWhatKvasirLacks(t *testing.T) {
 	r.do("hset h brief 1")
 	follower.wait().Want(t, 1, `key "h": fields of the hash expire`, "use --partial")
 
-	r.do("set __db@1__:k v")
+	r.do("set " + strings.Repeat("k", 5000) + " v")
 	follower = inStep(t, f, "import", url, "--partial", "--replace")
 	r.do("hset later brief 1")
 	follower.stop().Want(t, 0, "all or part of 3 keys")

@@ -135,15 +135,18 @@ func importFile(
 		return err
 	}
 	defer c.Close()
+	ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace))
 	im := &importer{
 		client: c, namespace: f.Namespace, options: f.Options(), timeout: timeout, flags: flags, fromRedis: fromRedis, namesKeys: in.keys != nil,
-		maxValue: t.Settings.MaxValueBytes, maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
+		maxValue: t.Settings.ValueBytes(ns), maxBatch: min(batchBytes, t.Settings.MaxBatchBytes), maxRows: batchRows,
 		progress: terminal.StartProgress(term.Stderr, term.StderrIsTerminal, "importing", in.size),
 		refusals: refusals{forPrograms: term.Format != terminal.OutputTable},
 	}
-	ns := t.Namespace(cmp.Or(f.Namespace, topology.DefaultNamespace))
 	if in.keys != nil {
 		in.keys.namespace, in.keys.databases = cmp.Or(f.Namespace, topology.DefaultNamespace), database.In(ns)
+		if f.Namespace == "" && t.Database0() != topology.DefaultNamespace {
+			term.Warn("the keys go into namespace default, but Redis clients use namespace %s: to import them for these, add -n %[1]s", t.Database0())
+		}
 	}
 	im.usuallyExpire = ns == nil || ns.TTL > 0
 	if ns != nil && t.Formed() {

@@ -5,7 +5,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
-	"github.com/kvasirdb/kvasir/internal/migration"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 )
 
@@ -24,8 +23,7 @@ func (k *redisKeyspace) stored(number int, key string) ([]byte, error) {
 	case number > 0 && !k.databases:
 		return nil, dump.Refusal(fmt.Sprintf("it is in database %d, which only a namespace with --redis has: convert it with %s", number, topology.ConvertCommand(k.namespace)))
 	case !k.databases:
-		return database.Number(0).Stored([]byte(key)), nil
+		return database.Only.Stored([]byte(key)), nil
 	}
-	stored, err := migration.StoredKey(database.Number(number), key)
-	return []byte(stored), err
+	return database.Number(number).Stored([]byte(key)), nil
 }

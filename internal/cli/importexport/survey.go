@@ -39,7 +39,11 @@ func survey(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	if s.Gaps.Libraries > 0 {
 		s.Notes = append(s.Notes, hasFunctions)
 	}
-	commands := commandsFor(s, t, r, cmp.Or(name, topology.DefaultNamespace), f)
+	database0 := topology.RedisNamespace
+	if t != nil {
+		database0 = t.Database0()
+	}
+	commands := commandsFor(s, t, r, cmp.Or(name, database0), f)
 	stock := display.NewTable(">DATABASE", "TYPE", ">KEYS", ">EXPIRING", ">SIZE", "LARGEST")
 	refused, lacking := display.NewTable("WOULD BE REFUSED", "WHY"), display.NewTable("KVASIR LACKS", ">CALLS")
 	doc := display.Object{
@@ -79,12 +83,14 @@ func survey(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 // commandsFor returns those that prepare a cluster, which may be nil, and begin the move.
 func commandsFor(s *migration.Survey, t *topology.Topology, r *migration.Redis, name string, f redisFlags) (commands []string) {
 	settings, word, size := topology.DefaultSettings(), parse.ShellWord(name), int64(0)
-	var ns *topology.Namespace
-	if t != nil {
-		settings, ns = t.Settings, t.Namespace(name)
-	} else if name == topology.DefaultNamespace {
-		ns = &topology.Namespace{}
+	if t == nil { // a new cluster
+		settings.Database0, settings.RedisValueBytes = topology.RedisNamespace, topology.HardMaxValue
+		t = &topology.Topology{Settings: settings}
+		for _, ns := range t.FoundingNamespaces(topology.DefaultN) {
+			t.AddNamespace(ns)
+		}
 	}
+	settings, ns := t.Settings, t.Namespace(name)
 	limit := ""
 	if s.EvictsAtBytes > 0 && (ns == nil || !ns.Limits.Evict) {
 		limit = fmt.Sprintf(" --max-bytes %dMiB --when-full evict", (s.EvictsAtBytes*5/4)>>20+1) // it keeps seven eighths
@@ -94,7 +100,7 @@ func commandsFor(s *migration.Survey, t *topology.Topology, r *migration.Redis, 
 	} else if flags := toFollow(ns) + limit; flags != "" {
 		commands = append(commands, "kvctl namespace set "+word+flags)
 	}
-	if s.LongestBytes > settings.MaxValueBytes {
+	if s.LongestBytes > max(settings.MaxValueBytes, settings.RedisValueBytes) {
 		commands = append(commands, "kvctl config set max_value_bytes 16MiB")
 	}
 	for _, k := range s.Stock {

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/database0"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
@@ -125,7 +125,7 @@ func pairUp(ctx context.Context, term *terminal.Terminal, own, peer *side, names
 			settings.FeedMs, settings.FeedValues = new(uint64(feed.Keep.Milliseconds())), new(!feed.KeysOnly)
 		}
 		err = (&plan{term: term}).create(ctx, peer, namespace, settings)
-	case there.Role == topology.Unpaired && peer.mayHaveRecords(ctx, namespace):
+	case there.Role == topology.Unpaired && !peer.IsEmpty(ctx, namespace):
 		keep, err = true, term.Confirm(fmt.Sprintf("Namespace %s of %s has records. Do you want it to refuse writes, and to be replaced?", namespace, peer.name))
 	}
 	for _, e := range []struct {
@@ -155,20 +155,26 @@ func pairUp(ctx context.Context, term *terminal.Terminal, own, peer *side, names
 
 // shareDatabase0 makes a namespace database 0, unless another one is in use. After a switch, clients of Redis would write to that one.
 func (s *side) shareDatabase0(ctx context.Context, term *terminal.Terminal, namespace string) {
-	present, value := s.t.Database0(), namespace
+	present, value := s.t.Database0(), database0.Setting(namespace)
 	if present == namespace {
 		return
-	} else if namespace == topology.DefaultNamespace {
-		value = "-"
 	}
-	why := "is in use"
-	if present == topology.DefaultNamespace && !s.mayHaveRecords(ctx, present) {
-		_, err := s.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: map[string]string{topology.KeyDatabase0: value}})
-		if err == nil {
-			term.Sayf("%s: namespace %s is database 0 for clients of Redis", s.name, namespace)
-			return
-		}
+	var err error
+	why := ""
+	switch {
+	case database0.Unused(ctx, s.Connection, s.t):
+		err = database0.GiveWay(ctx, term, s.Connection, s.t, namespace)
+	case present == topology.DefaultNamespace && s.IsEmpty(ctx, present):
+		_, err = s.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: map[string]string{topology.KeyDatabase0: value}})
+	default:
+		why = "is in use"
+	}
+	if err != nil {
 		why = fmt.Sprintf("cannot be exchanged (%s)", err)
+	}
+	if why == "" {
+		term.Sayf("%s: namespace %s is database 0 for clients of Redis", s.name, namespace)
+		return
 	}
 	term.Warn("in %s, clients of Redis get namespace %s, which %s. To give them %s, run kvctl --context %[1]s config set %[5]s %s",
 		s.name, present, why, namespace, topology.KeyDatabase0, value)
@@ -176,19 +182,6 @@ func (s *side) shareDatabase0(ctx context.Context, term *terminal.Terminal, name
 
 func errPaired(namespace string, end topology.Standby) error {
 	return kverror.Errorf(codes.FailedPrecondition, "CANNOT_PAIR", "namespace %s is the %s of a pair with %s: first run kvctl standby rm -n %[1]s there", namespace, end.Role, end.Peer)
-}
-
-// mayHaveRecords is false only if a scan has found none.
-func (s *side) mayHaveRecords(ctx context.Context, namespace string) bool {
-	c, err := s.OpenClient(ctx, s.Timeout)
-	if err != nil {
-		return true
-	}
-	defer c.Close()
-	for range c.Scan(ctx, client.Range{Limit: 1, KeysOnly: true}, client.Namespace(namespace)) {
-		return true
-	}
-	return false
 }
 
 // peerOf returns the other cluster of a pair.

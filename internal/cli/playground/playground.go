@@ -12,10 +12,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/database0"
+	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/console/view"
+	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -55,7 +56,7 @@ func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) 
 		epoch, err := create()
 		switch e := kverror.AsError(err); {
 		case err == nil:
-			return awaitEpoch(ctx, cluster, epoch)
+			return cluster.AwaitEpoch(ctx, epoch)
 		case e.Code == codes.AlreadyExists:
 			return nil
 		case e.Reason != kverror.ReasonNoAnswer || attempt == createAttempts || !terminal.Sleep(ctx, createPause):
@@ -64,24 +65,11 @@ func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) 
 	}
 }
 
-// awaitEpoch waits until all nodes that run have applied an epoch.
-func awaitEpoch(ctx context.Context, cluster *connect.Connection, epoch uint64) error {
-	behind := func(n *view.Node) bool { return n.Status.GetEpoch() < epoch && n.Down() == "" }
-	v, err := connect.Await(ctx, cluster, behind)
-	if late := v.NamesOf(behind); err == nil && len(late) > 0 {
-		return fmt.Errorf("%s has not applied epoch %s", late[0], topology.EpochString(epoch))
-	}
-	return err
-}
-
 // Original reports whether a namespace is the playground that kvctl dev has created. The topology has no field for that, because
 // older versions would not keep it. So it is recognized as the first namespace that was added to a cluster on one machine, with
 // the name and the settings that Create gives it.
 func Original(t *topology.Topology, ns *topology.Namespace) bool {
-	last := uint32(topology.FoundingNamespaceID + 1)
-	if t.Settings.Database0 != "" { // the cluster may have been founded with it
-		last++
-	}
+	const last = database0.ID + 1 // the cluster may have been founded with a database 0
 	elsewhere := func(n topology.Node) bool { return !strings.HasPrefix(n.Address, devcluster.Host+":") }
 	return ns != nil && ns == t.Playground() && ns.ID <= last && ns.Feed.FromCreation && ns.Feed.Keep == feed &&
 		!slices.ContainsFunc(t.Nodes, elsewhere)
@@ -89,39 +77,49 @@ func Original(t *topology.Topology, ns *topology.Namespace) bool {
 
 // Unused reports whether a namespace is the original playground, and has no records.
 func Unused(ctx context.Context, cluster *connect.Connection, t *topology.Topology, ns *topology.Namespace) bool {
-	return Original(t, ns) && ns.Name != t.Database0() && isEmpty(ctx, cluster, name)
+	return Original(t, ns) && ns.Name != t.Database0() && cluster.IsEmpty(ctx, name)
 }
 
-// isEmpty reports whether a namespace is known to have no records.
-func isEmpty(ctx context.Context, cluster *connect.Connection, namespace string) bool {
-	c, err := cluster.OpenClient(ctx, cluster.Timeout)
-	if err != nil {
-		return false
-	}
-	defer c.Close()
-	for range c.Scan(ctx, client.Range{Limit: 1, KeysOnly: true}, client.Namespace(namespace)) {
-		return false // a record, or an error
-	}
-	return true
-}
-
-// Narrow lowers N of the unused playground to a number of nodes, if no other namespace keeps the cluster from shrinking to them. It
-// reports whether it has done so.
+// Narrow lowers N of the unused playground and the unused database 0 to a number of nodes, if no other namespace keeps the cluster from
+// shrinking to them. It reports whether it has done so.
 func Narrow(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, t *topology.Topology, nodes int) (bool, error) {
-	ns := t.Playground()
-	wider := func(other topology.Namespace) bool { return other.Name != name && other.Wide() > nodes }
-	if ns == nil || ns.N <= nodes || ns.AlsoN != 0 || slices.ContainsFunc(t.Namespaces, wider) || !Unused(ctx, cluster, t, ns) {
-		return false, nil
-	}
-	term.Sayf("lowering N of namespace %s, which has no records, from %d to %d", name, ns.N, nodes)
-	_, err := cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: name, Settings: &adminv1.NamespaceSettings{N: new(uint32(nodes))}})
-	for end := time.Now().Add(narrowPatience); err == nil && len(t.Ring[0].Slots) > nodes && time.Now().Before(end); {
-		if !terminal.Sleep(ctx, createPause) {
-			return false, ctx.Err()
+	var wider []*topology.Namespace
+	for i := range t.Namespaces {
+		ns := &t.Namespaces[i]
+		if ns.Wide() <= nodes {
+			continue
 		}
-		t, err = cluster.Topology(ctx)
+		unused := Unused(ctx, cluster, t, ns) || (ns.ID == database0.ID && database0.Unused(ctx, cluster, t))
+		if !unused || ns.AlsoN != 0 {
+			return false, nil
+		}
+		wider = append(wider, ns)
 	}
-	return err == nil, err
+	for _, ns := range wider {
+		term.Sayf("lowering N of namespace %s, which has no records, from %d to %d", ns.Name, ns.N, nodes)
+		if err := lowerN(ctx, cluster, ns.Name, nodes); err != nil {
+			return false, err
+		}
+	}
+	return len(wider) > 0, nil
+}
+
+// lowerN waits for the end of the operation that it starts, because only one can run at a time.
+func lowerN(ctx context.Context, cluster *connect.Connection, namespace string, n int) error {
+	resp, err := cluster.Leader().UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: namespace, Settings: &adminv1.NamespaceSettings{N: new(uint32(n))}})
+	if err != nil {
+		return err
+	}
+	for end := time.Now().Add(narrowPatience); time.Now().Before(end); {
+		if !terminal.Sleep(ctx, createPause) {
+			return ctx.Err()
+		}
+		o, err := operation.ByID(ctx, cluster, resp.GetOperation().GetId())
+		if err != nil || clusterstate.OperationState(o.GetOperation().GetState()).Ended() {
+			return err
+		}
+	}
+	return nil // the next change is refused, and names the operation
 }
 
 // Claim calls take, which gives a name to a namespace. If the unused playground has that name, it is replaced: scripts that create
@@ -141,7 +139,7 @@ func Claim(ctx context.Context, cluster *connect.Connection, wanted string, take
 	if err != nil {
 		return refusal
 	}
-	if awaitEpoch(ctx, cluster, renamed.GetEpoch()) == nil && isEmpty(ctx, cluster, setAside) {
+	if cluster.AwaitEpoch(ctx, renamed.GetEpoch()) == nil && cluster.IsEmpty(ctx, setAside) {
 		refusal = take()
 	}
 	ctx = context.WithoutCancel(ctx)

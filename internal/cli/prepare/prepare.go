@@ -32,7 +32,7 @@ func ClusterPrepare(term *terminal.Terminal, cluster *connect.Connection) *cobra
 		Long: `Writes a directory for each host, with its settings, its certificate and a script that installs and
 starts it. The first three hosts also run orchestrators. The cluster has TLS and access control, and
 serves gRPC, Redis and HTTP. It begins with the user admin, for whom the context production is
-saved, and the user app, who may read and write the namespace default.
+saved, and the user app, who may read and write the namespaces default and redis.
 
 Run again with another host, it adds that one. It replaces no file, so you can edit the settings;
 only --renew replaces the certificates. Keep the directory secret: it has the keys of the cluster.

@@ -159,7 +159,7 @@ func (c *conversion) ask(ctx context.Context) (err error) {
 func (c *conversion) keepKind(ctx context.Context, dryRun bool, others *adminv1.UpdateNamespaceRequest) error {
 	set := others.GetSettings()
 	if c.redis && !c.old.Feed.On() && !dryRun && set.FeedMs == nil {
-		set.FeedMs = new(uint64(redisFeed.Milliseconds()))
+		set.FeedMs = new(uint64(topology.RedisFeed.Milliseconds()))
 		set.FeedValues = cmp.Or(set.FeedValues, new(!c.old.Limits.Evict))
 	}
 	if proto.Size(set) == 0 && others.GetIfChangedEpoch() == 0 {

@@ -3,9 +3,9 @@ package settings
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
@@ -13,13 +13,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-const (
-	redisFeed       = 10 * time.Minute
-	redisValueBytes = "16MiB"
-)
+const redisValueBytes = "16MiB"
 
 func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &namespaceFlags{}
@@ -58,7 +56,9 @@ namespace that was database 0 stays there. Users who have a home keep it (kvctl 
 With both flags, it also has the databases 1 to 15, except where a namespace has that number as its
 name, and max_value_bytes rises from its default to 16MiB.
 
-A new namespace playground replaces the one of kvctl dev, as long as that has no records.`,
+A new cluster has the namespace redis as database 0. A new conditional namespace of that name
+replaces it, or keeps its records if it has some. A new namespace playground replaces the one of
+kvctl dev, as long as that has no records.`,
 		Example: `  kvctl namespace create orders
   kvctl namespace create events --n 5 --w 40% --r one --read-repair async --ttl 7d
   kvctl namespace create accounts --redis
@@ -73,7 +73,7 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 				} else if rule == "key" {
 					return errRedisByKey
 				}
-				settings.FeedMs = cmp.Or(settings.FeedMs, new(uint64(redisFeed.Milliseconds())))
+				settings.FeedMs = cmp.Or(settings.FeedMs, new(uint64(topology.RedisFeed.Milliseconds())))
 				if settings.GetEvict() && settings.GetFeedMs() > 0 && !cmd.Flags().Changed("feed") { // it would be larger than the cache
 					settings.FeedValues = cmp.Or(settings.FeedValues, new(false))
 				}
@@ -92,6 +92,9 @@ A new namespace playground replaces the one of kvctl dev, as long as that has no
 				resp, err = cluster.Leader().CreateNamespace(cmd.Context(), &adminv1.CreateNamespaceRequest{Name: args[0], Settings: settings})
 				return err
 			})
+			if err != nil && args[0] == topology.RedisNamespace && kverror.AsError(err).Code == codes.AlreadyExists {
+				resp, err = createOverDatabase0(cmd.Context(), term, cluster, settings, err)
+			}
 			if err != nil {
 				return err
 			}

@@ -28,7 +28,8 @@ func NamespaceSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 create. An operation copies its records while it serves, and then holds its requests for about a
 second. The command waits for that. The disks need room for the copy, and the switch needs every
 node. If the copy cannot keep up with the writes, these are slowed down until the switch. The former
-records stay in NAME-before until you drop that.
+records stay in NAME-before until you drop that. With --redis, default also becomes database 0 for
+Redis clients, as long as the namespace redis of a new cluster has no records.
 
 A conversion that splits partitions first observes the requests for 10 s. If some of them would fail
 afterwards, it is refused unless you add --force, and the message names a rule that works. --dry-run
@@ -91,7 +92,11 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			if converts, err := kind.parse(cmd, args[0], r); err != nil {
 				return err
 			} else if converts {
-				return kind.run(cmd.Context(), r, wait || !cmd.Flags().Changed("wait"))
+				forRedis := kind.redis && args[0] == topology.DefaultNamespace && !kind.request.DryRun
+				if err := kind.run(cmd.Context(), r, wait || !cmd.Flags().Changed("wait")); err != nil || !forRedis {
+					return err
+				}
+				return offerDefaultToRedis(cmd.Context(), term, cluster)
 			}
 			if proto.Size(r.GetSettings()) == 0 {
 				return terminal.Usagef("no setting is given: want at least one of --redis, --conditional, --partition, --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +

@@ -54,7 +54,7 @@ type Settings struct {
 	CPULimit float64 `json:"cpu_limit,omitempty"`
 	// Secure is set if the processes have TLS certificates and the cluster checks who may do what.
 	Secure bool `json:"secure,omitempty"`
-	// Database0 is the conditional namespace that clients of Redis use as database 0. Default: namespace default.
+	// Database0 is the conditional namespace that Redis clients use as database 0. Default: that of kvorch.
 	Database0 string `json:"database_0,omitempty"`
 	// Playground is set if the cluster comes with the namespace topology.PlaygroundNamespace. The caller creates it.
 	Playground bool `json:"playground,omitempty"`
@@ -83,7 +83,7 @@ func (s Settings) Validate() error {
 		bad("--orchestrators %d: want 1, 3 or 5", s.Orchestrators)
 	}
 	if s.Database0 == topology.DefaultNamespace {
-		bad("--database-0 %s: leave the flag out", s.Database0)
+		bad("--database-0 %s: leave the flag out, and then run kvctl namespace set default --redis", s.Database0)
 	} else if err := topology.CheckName("namespace", s.Database0); s.Database0 != "" && err != nil {
 		bad("--database-0: %w", err)
 	}

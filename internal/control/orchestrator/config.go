@@ -42,7 +42,7 @@ type Bootstrap struct {
 	Vnodes int `yaml:"vnodes" help:"number of vnodes, a power of two; fixed for the life of the cluster"`
 	// Administrator and AppTokenSHA256, unless they are "", give the cluster its first users.
 	Administrator  string `yaml:"administrator" help:"first user, who may do everything"`
-	AppTokenSHA256 string `yaml:"app_token_sha256" help:"hash, in hex, of a token for a first user app, who may read and write namespace default"`
+	AppTokenSHA256 string `yaml:"app_token_sha256" help:"hash, in hex, of a token for a first user app, who may read and write namespace default and database 0"`
 	// Settings are the first settings of the cluster. In files they are beside the keys above. Without
 	// min_capacity and max_capacity, which is the default, there is no auto-scaling group.
 	Settings topology.Settings `yaml:",inline"`
@@ -124,6 +124,7 @@ func Defaults() Config {
 	first := topology.DefaultSettings()
 	first.AutoScalingGroup = topology.DefaultGroup()
 	first.AutoScalingGroup.MinCapacity, first.AutoScalingGroup.MaxCapacity = 0, 0
+	first.Database0, first.RedisValueBytes = topology.RedisNamespace, topology.HardMaxValue
 	return Config{
 		Listen: "0.0.0.0:7390", AdminListen: "0.0.0.0:7391", GossipListen: "0.0.0.0:7392", RaftListen: "0.0.0.0:7393",
 		ElectionTimeout: time.Second, Provision: provision.Defaults(), AdminTLS: "off",

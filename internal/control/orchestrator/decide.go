@@ -32,7 +32,7 @@ func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topology
 		if nodes := founders(s.Topology, v.healthy); len(nodes) >= s.Topology.FoundingNodes {
 			cmd, err := formRing(s.Topology, nodes)
 			if err == nil {
-				err = addApp(cmd, s, &cfg.Bootstrap, v.nowMillis)
+				err = settleUsers(cmd, s, &cfg.Bootstrap, v.nowMillis)
 			}
 			return cmd, err
 		}
@@ -60,13 +60,22 @@ func found(cfg *Config, id string) (*topologyv1.Command, error) {
 		return nil, err
 	}
 	return &topologyv1.Command{
-		Level:  uint32(settings.Level()),
+		Level:  max(uint32(settings.Level()), foundingLevel(&topology.Topology{Settings: settings})),
 		Change: &topologyv1.Change{Subject: "cluster", Name: id, What: fmt.Sprintf("founded with %d vnodes, ring forms with %d nodes", cfg.Bootstrap.Vnodes, cfg.Bootstrap.FoundingNodes)},
 		Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_Found{Found: &topologyv1.Found{
 			ClusterId: id, Vnodes: uint32(cfg.Bootstrap.Vnodes), FoundingNodes: uint32(cfg.Bootstrap.FoundingNodes),
 			Settings: settings.Proto(),
 		}}}},
 	}, nil
+}
+
+// foundingLevel returns the level that the first namespaces need. The cluster has it from its founding, so that no older node registers
+// before the ring forms.
+func foundingLevel(t *topology.Topology) (level uint32) {
+	for _, ns := range t.FoundingNamespaces(topology.DefaultN) {
+		level = max(level, levelOf(&ns))
+	}
+	return level
 }
 
 // orchestrators returns the configured orchestrators as the topology lists them.
@@ -102,7 +111,9 @@ func formRing(t *topology.Topology, nodes []*topology.Node) (*topologyv1.Command
 	for _, ns := range t.FoundingNamespaces(n) {
 		mutations = append(mutations, &topologyv1.Mutation{Kind: &topologyv1.Mutation_CreateNamespace{CreateNamespace: &topologyv1.CreateNamespace{Namespace: ns.Proto()}}})
 	}
-	return command(t, "ring", "", fmt.Sprintf("formed: %d vnodes on %d nodes, namespace default with N=%d", t.Vnodes, len(nodes), n), mutations...), nil
+	cmd := command(t, "ring", "", fmt.Sprintf("formed: %d vnodes on %d nodes, namespace default with N=%d", t.Vnodes, len(nodes), n), mutations...)
+	cmd.Level = foundingLevel(t) // the settings may have changed since the founding
+	return cmd, nil
 }
 
 // widen returns a ring whose vnodes have at least width slots on the given nodes. New slots are

@@ -22,6 +22,7 @@ func testConfig(orchestrators int) Config {
 		cfg.Peers = append(cfg.Peers, Peer{fmt.Sprint("orch", i+1), h + ":1", h + ":2", h + ":3", h + ":4"})
 	}
 	cfg.Bootstrap.Vnodes = 16
+	cfg.Bootstrap.Settings.Database0, cfg.Bootstrap.Settings.RedisValueBytes = "", 0 // only the namespace default
 	return cfg
 }
 
@@ -238,13 +239,18 @@ func group(least, most int) topology.AutoScalingGroup {
 	return g
 }
 
-// What a cluster begins with by default are the default settings.
+// What a cluster begins with by default are the default settings, and a database 0 for Redis clients.
 func TestBootstrapSettings(t *testing.T) {
 	b := Defaults().Bootstrap
 	s, err := b.settings()
 	s.Version = 1
-	if err != nil || s != topology.DefaultSettings() {
+	want := topology.DefaultSettings()
+	want.Database0, want.RedisValueBytes = "redis", 16<<20
+	if err != nil || s != want {
 		t.Errorf("%+v, %v", s, err)
+	}
+	if cmd, err := found(new(Defaults()), "id"); cmd.GetLevel() != uint32(topology.LevelChains) {
+		t.Errorf("the cluster is founded at level %d, and admits nodes that cannot serve its database 0: %v", cmd.GetLevel(), err)
 	}
 	b.Settings.AutoScalingGroup, b.Settings.Join, b.Settings.Rebalance.Policy = group(3, 12), topology.JoinManual, topology.RebalanceAuto
 	if s, err = b.settings(); err != nil || s.AutoScalingGroup != topology.DefaultGroup() || s.JoinsAuto() || s.Rebalance.Policy != topology.RebalanceAuto {

@@ -28,7 +28,7 @@ func (b *Bootstrap) checkUsers() error {
 
 // addAdministrator returns the command for that of the bootstrap settings. It precedes the ring, since somebody may have to ask why none forms.
 func addAdministrator(s *clusterstate.State, b *Bootstrap, nowMillis int64) (*topologyv1.Command, error) {
-	u, err := s.UpdateAccess(newUser(b.Administrator, topology.AllNamespaces, topology.OfNamespace|topology.Operate), nowMillis)
+	u, err := s.UpdateAccess(newUser(b.Administrator, topology.OfNamespace|topology.Operate, topology.AllNamespaces), nowMillis)
 	if err != nil {
 		return nil, err
 	}
@@ -37,26 +37,45 @@ func addAdministrator(s *clusterstate.State, b *Bootstrap, nowMillis int64) (*to
 	return cmd, nil
 }
 
-// addApp lets the command that forms the ring also add the application of the bootstrap settings.
-func addApp(forming *topologyv1.Command, s *clusterstate.State, b *Bootstrap, nowMillis int64) error {
-	hash, _ := hex.DecodeString(b.AppTokenSHA256) // it was checked
-	if len(hash) == 0 || s.Topology.Access.User(firstApp) != nil {
-		return nil
-	}
+// settleUsers lets the command that forms the ring also add the application of the bootstrap settings, and make database 0 the home of
+// the users who are older than the namespaces. Without a home, an administrator's Redis clients would get the namespace default.
+func settleUsers(forming *topologyv1.Command, s *clusterstate.State, b *Bootstrap, nowMillis int64) error {
 	formed, _, err := s.Apply(forming)
 	if err != nil {
 		return err
 	}
-	r := newUser(firstApp, topology.DefaultNamespace, topology.Read|topology.Write)
-	r.Edits = append(r.Edits, &adminv1.AccessEdit{Of: r.Edits[0].Of, Edit: &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "first", Hash: hash}}})
+	t := formed.Topology
+	r := &adminv1.ChangeAccessRequest{Edits: appEdits(t, b)}
+	for _, u := range t.Access.Users() {
+		if t.Settings.Database0 != "" && t.HomeID(u.Name) != 0 {
+			r.Edits = append(r.Edits, &adminv1.AccessEdit{Of: &adminv1.AccessEdit_User{User: u.Name}, Edit: &adminv1.AccessEdit_Home{Home: t.Database0()}})
+		}
+	}
+	if len(r.Edits) == 0 {
+		return nil
+	}
 	u, err := formed.UpdateAccess(r, nowMillis)
 	forming.Access = u.Change
 	return err
 }
 
-func newUser(name, namespace string, rights topology.Rights) *adminv1.ChangeAccessRequest {
-	of, grant := &adminv1.AccessEdit_User{User: name}, &adminv1.NamedGrant{Namespace: namespace, Rights: rights.Proto()}
-	return &adminv1.ChangeAccessRequest{Edits: []*adminv1.AccessEdit{
-		{Of: of, Edit: &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}}, {Of: of, Edit: &adminv1.AccessEdit_Grant{Grant: grant}},
-	}}
+// appEdits returns the changes that add the application of the bootstrap settings, if there is one. It may use all first namespaces.
+func appEdits(t *topology.Topology, b *Bootstrap) []*adminv1.AccessEdit {
+	hash, _ := hex.DecodeString(b.AppTokenSHA256) // it was checked
+	if len(hash) == 0 || t.Access.User(firstApp) != nil {
+		return nil
+	}
+	names := topology.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
+	edits := newUser(firstApp, topology.Read|topology.Write, names...).Edits
+	return append(edits, &adminv1.AccessEdit{Of: edits[0].Of, Edit: &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "first", Hash: hash}}})
+}
+
+func newUser(name string, rights topology.Rights, namespaces ...string) *adminv1.ChangeAccessRequest {
+	of := &adminv1.AccessEdit_User{User: name}
+	edits := []*adminv1.AccessEdit{{Of: of, Edit: &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}}}
+	for _, namespace := range namespaces {
+		grant := &adminv1.NamedGrant{Namespace: namespace, Rights: rights.Proto()}
+		edits = append(edits, &adminv1.AccessEdit{Of: of, Edit: &adminv1.AccessEdit_Grant{Grant: grant}})
+	}
+	return &adminv1.ChangeAccessRequest{Edits: edits}
 }

@@ -24,6 +24,9 @@ const (
 	MaxFeed = 366 * 24 * time.Hour
 )
 
+// RedisFeed is how long a namespace of the kind --redis keeps its changes by default.
+const RedisFeed = 10 * time.Minute
+
 // On reports whether changes are kept.
 func (f Feed) On() bool { return f.Keep > 0 }
 

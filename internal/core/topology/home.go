@@ -22,6 +22,9 @@ func (t *Topology) Home(user string) string {
 	return t.Database0()
 }
 
+// RedisNamespace is database 0 of a new cluster, unless its bootstrap settings name another one.
+const RedisNamespace = "redis"
+
 // Database0 returns the namespace that clients of Redis use as database 0 if they have no user, or if the user has no home. It is
 // also the home of users whose first right is for several namespaces.
 func (t *Topology) Database0() string { return cmp.Or(t.Settings.Database0, DefaultNamespace) }

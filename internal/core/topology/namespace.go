@@ -256,13 +256,15 @@ func FoundingNamespace(n int) *Namespace {
 	return &ns
 }
 
-// FoundingNamespaces returns all namespaces that are created when the ring forms: default, and the conditional one that the
-// settings name for clients of Redis.
+// FoundingNamespaces returns all namespaces that are created when the ring forms: default, and the one that the settings name as
+// database 0. That is of the kind which kvctl namespace create --redis gives.
 func (t *Topology) FoundingNamespaces(n int) []Namespace {
 	out := []Namespace{*FoundingNamespace(n)}
 	if name := t.Settings.Database0; name != "" {
 		ns := defaultsOf(name, n)
-		ns.Conditional = true
+		ns.Conditional, ns.OneRoundTrip = true, true
+		ns.Partition = partition.None
+		ns.Feed.Keep = RedisFeed
 		out = append(out, ns)
 	}
 	return out

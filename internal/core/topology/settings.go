@@ -57,6 +57,8 @@ type Settings struct {
 	Database0 string
 	// SentinelNames is for MasterNames.
 	SentinelNames string
+	// RedisValueBytes is for ValueBytes.
+	RedisValueBytes int
 	// MaxCommandBytes is for CommandBytes. MaxCommandTime bounds a command, script or transaction of Redis in all, and MaxScriptTime a
 	// script between two of its commands.
 	MaxCommandBytes               int64
@@ -74,10 +76,19 @@ func (s *Settings) MasterNames() []string {
 	return strings.Fields(strings.ReplaceAll(s.SentinelNames, ",", " "))
 }
 
+// ValueBytes returns how large a value of a namespace may be. ns may be nil. The higher limit goes by the kind and not by the name of
+// database 0, so that it also holds while the namespace is restored or converted under another name.
+func (s *Settings) ValueBytes(ns *Namespace) int {
+	if ns != nil && ns.HasHeads() {
+		return max(s.MaxValueBytes, s.RedisValueBytes)
+	}
+	return s.MaxValueBytes
+}
+
 // CommandBytes returns how much memory a command, script or transaction of Redis may take on a node that has memoryBytes, or 0 if that is not
 // known. The largest value always fits.
 func (s *Settings) CommandBytes(memoryBytes uint64) int {
-	return max(int(cmp.Or(s.MaxCommandBytes, int64(memoryBytes/4), 512<<20)), 4*s.MaxValueBytes)
+	return max(int(cmp.Or(s.MaxCommandBytes, int64(memoryBytes/4), 512<<20)), 4*s.MaxValueBytes, 4*s.RedisValueBytes)
 }
 
 // BackupSchedule says when the nodes make backups.
@@ -175,7 +186,8 @@ var defaults = sync.OnceValue(func() Settings {
 	return s
 })
 
-// DefaultSettings returns the settings of a new cluster, which has no auto-scaling group.
+// DefaultSettings returns the settings that nobody has chosen, without an auto-scaling group. Stored settings leave these values out, so
+// what only new clusters get is among the defaults of the orchestrator's bootstrap.
 func DefaultSettings() Settings {
 	s := defaults()
 	s.AutoScalingGroup = AutoScalingGroup{}

@@ -39,6 +39,7 @@ const (
 const (
 	KeyDatabase0       = "redis.database_0"
 	KeySentinelNames   = "redis.sentinel_names"
+	KeyRedisValueBytes = "redis.max_value_bytes"
 	KeyMaxCommandBytes = "redis.max_command_bytes"
 	KeyMaxCommandTime  = "redis.max_command_time"
 	KeyMaxScriptTime   = "redis.max_script_time"
@@ -92,8 +93,9 @@ var settingKeys = []Setting{
 	{"backup.except", empty, words, func(s *Settings) any { return &s.Backup.Except }, "namespaces that are left out, separated by commas", effectBackup},
 	{"backup.paused", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Paused }, "on: no backup is made until this is off again", effectLeader},
 	{"backup.continuous", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Continuous }, "on: the changes of namespaces with a feed are archived every minute", effectLeader},
-	{KeyDatabase0, empty, words, func(s *Settings) any { return &s.Database0 }, "conditional namespace that clients of Redis use as database 0; bootstrap creates it; -: namespace default", effectAtOnce},
+	{KeyDatabase0, empty, words, func(s *Settings) any { return &s.Database0 }, "conditional namespace that is database 0 for Redis clients; -: default; a new cluster creates redis", effectAtOnce},
 	{KeySentinelNames, "mymaster", words, func(s *Settings) any { return &s.SentinelNames }, "names of the master for clients in Sentinel mode, separated by commas", effectAtOnce},
+	{KeyRedisValueBytes, "0", size(0, HardMaxValue, fmt.Sprintf("0 to %d", HardMaxValue)), func(s *Settings) any { return &s.RedisValueBytes }, "largest value in namespaces with --redis, if above max_value_bytes; 16MiB in a new cluster", effectWrites},
 	{KeyMaxCommandBytes, "0", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxCommandBytes }, "memory for a command, script or transaction within a partition; 0: a quarter of the node's", effectAtOnce},
 	{KeyMaxCommandTime, "1m", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxCommandTime }, "how long that may compute while its partition waits", effectAtOnce},
 	{KeyMaxScriptTime, "2s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.MaxScriptTime }, "how long a script may compute without calling a command", effectAtOnce},

@@ -278,6 +278,7 @@ func (c *cluster) allDoors(t *testing.T) {
 		must(t, err)
 		return reply
 	}
+	redis("select", "default")
 	byURL := func(target func(key string) string) door {
 		return door{
 			func(key, value string) { c.want(t, 200, "", "PUT /v1/kv/default"+target(key), value) },

@@ -99,7 +99,8 @@ func (x *exchange) readValue() (value []byte, a arguments, err error) {
 	if encoding := x.r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" || x.r.Header.Get("Content-Range") != "" {
 		return nil, a, badRequest("body", "the body is stored as it is, so it cannot have a Content-Encoding or a Content-Range")
 	}
-	if value, err = x.readBody(x.cfg.Topology().Settings.MaxValueBytes); err == nil {
+	t := x.cfg.Topology()
+	if value, err = x.readBody(t.Settings.ValueBytes(t.Namespace(x.namespace))); err == nil {
 		a, err = x.readWriteArguments()
 	}
 	return value, a, err

@@ -145,14 +145,14 @@ func (c *conn) track(commands [][][]byte) {
 		if def == nil || !def.Fits(args) || def.TraitsOf(args).Has(engine.Writes) && !def.Has(engine.Script) {
 			continue
 		}
-		keys := c.database.StoredAll(def.Keys(args))
+		keys := def.Keys(args)
 		if len(keys) == 0 {
 			continue
 		}
 		from, refused := (&call{conn: c}).follow(t)
 		for _, key := range keys {
 			if refused == "" {
-				t.Reads(from.namespace, key)
+				t.Reads(from.namespace, c.database, key)
 			} else {
 				t.to.Add(string(key))
 			}

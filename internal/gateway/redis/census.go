@@ -44,7 +44,7 @@ func (s *Server) countKeys(ctx context.Context, ns *topology.Namespace) *[databa
 	defer k.mu.Unlock()
 	if k.done == nil && time.Since(k.made) > max(time.Second, censusRest*k.took) {
 		k.done = make(chan struct{})
-		s.conns.Go(func() { k.count(s.stopping, s.cfg.Client(), ns.Name) })
+		s.conns.Go(func() { k.count(s.stopping, s.cfg.Client(), ns) })
 	}
 	if done := k.done; done != nil && k.took < censusWait/censusRest {
 		k.mu.Unlock()
@@ -60,14 +60,15 @@ func (s *Server) countKeys(ctx context.Context, ns *topology.Namespace) *[databa
 	return k.counts
 }
 
-func (k *census) count(ctx context.Context, c *client.Client, namespace string) {
+func (k *census) count(ctx context.Context, c *client.Client, ns *topology.Namespace) {
 	began, counts := time.Now(), &[database.Count]keyCount{}
-	for rec, err := range c.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(namespace)) {
+	db := database.Number(0).Within(ns)
+	for rec, err := range c.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(ns.Name)) {
 		if err != nil {
 			counts = nil
 			break
 		}
-		if n, _, ok := database.Split(rec.Key); ok {
+		if n, _, ok := db.Split(rec.Key); ok {
 			if counts[n].keys++; !rec.ExpiresAt.IsZero() {
 				counts[n].expiring++
 				counts[n].millis += float64(max(rec.ExpiresAt.UnixMilli()-began.UnixMilli(), 0))

@@ -38,7 +38,7 @@ type activity struct {
 // showState has others see what the client has set.
 func (c *conn) showState() {
 	c.locate()
-	s := &clientState{Namespace: c.namespace, Name: c.name, Library: c.library, Database: int32(c.database), Protocol: int32(c.protocol()), Redirect: c.redirection()}
+	s := &clientState{Namespace: c.namespace, Name: c.name, Library: c.library, Database: int32(c.database.Index()), Protocol: int32(c.protocol()), Redirect: c.redirection()}
 	if c.caller != nil {
 		s.User = c.caller.Who().User
 	}

@@ -41,6 +41,7 @@ func startCluster(t testing.TB, nodes int, change ...func(*orchestrator.Config))
 	orch.Listen, orch.AdminListen, orch.GossipListen, orch.RaftListen = a[0], a[1], a[2], a[3]
 	orch.Bootstrap.FoundingNodes, orch.Bootstrap.Vnodes, orch.ElectionTimeout = nodes, 16, 100*time.Millisecond
 	orch.Logger, orch.Fatal = logger, func(err error) { t.Error(err) }
+	orch.Bootstrap.Settings.Database0, orch.Bootstrap.Settings.RedisValueBytes = "", 0 // most tests begin with a plain database 0
 	for _, f := range change {
 		f(&orch)
 	}

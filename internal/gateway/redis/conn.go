@@ -40,7 +40,7 @@ type conn struct {
 	caller *access.Caller
 	// chosen is the namespace of SELECT, or "" for the caller's home. namespace is the one in use by the topology located.
 	chosen, namespace string
-	// database is that within the home.
+	// database is that within the home. locate adapts it to the namespace.
 	database database.Number
 	located  *topology.Topology
 	// selectFailed is set from a refused SELECT until one succeeds. Some programs ignore the refusal, and would use the records of
@@ -150,15 +150,16 @@ func (c *conn) logIn(login secure.Login) error {
 // be as large as earlier ones, so a whole pipeline that asks for large values after small ones would be read at once.
 const maxBatchGets = 128
 
-// nextBatch returns how many of the next commands run at once. Each of them behaves as if it ran after the others before it: no
-// two have a key in common that one of them writes. Near commands for collections, that holds for partitions.
+// nextBatch returns how many of the next commands run at once. No two have a key in common that one of them writes. Nor do two
+// share a partition, even if both only read: other clients could tell that the second had read before the first.
 func (c *conn) nextBatch(commands [][][]byte) int {
 	if len(commands) == 1 || c.queue != nil || alone(commands[0]) {
 		return c.transport.Begin(1)
 	}
 	touched := make(map[string]bool, len(commands)) // whether a key is written
 	n, gets, reads := 0, 0, 0
-	ns, byPartition := c.located.Namespace(c.namespace), c.hasDatatypes(commands)
+	ns := c.located.Namespace(c.namespace)
+	byPartition := ns != nil && ns.HasHeads()
 	for ; n < len(commands); n++ {
 		def := engine.Find(commands[n])
 		traits := def.TraitsOf(commands[n])
@@ -167,7 +168,7 @@ func (c *conn) nextBatch(commands [][][]byte) int {
 			break
 		}
 		keys := c.database.StoredAll(def.Keys(commands[n]))
-		if byPartition && ns != nil {
+		if byPartition {
 			keys = topology.Convert(keys, ns.RegisterOf)
 		}
 		if def.Name == "get" {
@@ -179,7 +180,7 @@ func (c *conn) nextBatch(commands [][][]byte) int {
 			break
 		}
 		for _, key := range keys {
-			if written, found := touched[string(key)]; found && (written || writes) {
+			if written, found := touched[string(key)]; found && (written || writes || byPartition) {
 				return c.transport.Begin(n)
 			}
 		}
@@ -191,13 +192,6 @@ func (c *conn) nextBatch(commands [][][]byte) int {
 		}
 	}
 	return c.transport.Begin(max(n, 1))
-}
-
-func (c *conn) hasDatatypes(commands [][][]byte) bool {
-	return c.hasCollections() && slices.ContainsFunc(commands[:min(len(commands), maxJoinedCommands)], func(args [][]byte) bool {
-		def := engine.Find(args)
-		return def != nil && def.NamesKeys() && !def.TraitsOf(args).Has(engine.Direct)
-	})
 }
 
 // alone reports whether a command must not run beside others.
@@ -351,4 +345,5 @@ func (c *conn) locate() {
 	if c.chosen == "" && c.caller != nil {
 		c.namespace, _ = c.caller.Home(t)
 	}
+	c.database = database.Number(c.database.Index()).Within(t.Namespace(c.namespace))
 }

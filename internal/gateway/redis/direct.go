@@ -305,11 +305,9 @@ func flushdb(c *call) any {
 	if err != nil {
 		return errorReply(err)
 	}
-	ranges := []client.Deletion{{Prefix: c.database.Prefix()}}
+	ranges := topology.Convert(c.database.Ranges(), func(r database.Range) client.Deletion { return client.Deletion{Start: r.Start, End: r.End} })
 	if c.def.Name == "flushall" {
 		ranges = []client.Deletion{{All: true}}
-	} else if c.database == 0 {
-		ranges = []client.Deletion{{End: []byte(database.Begin + "\x00")}, {Start: []byte(database.End)}}
 	}
 	for i := 0; i < len(ranges) && err == nil; i++ {
 		_, err = c.db().DeleteRange(c.ctx, ranges[i], c.ns())

@@ -63,7 +63,7 @@ func eventsFor(name []byte, pattern bool, selected string) (named string, expire
 
 // sourceOf returns the source for a channel or pattern, or else the reply. The caller must leave the source's feed.
 func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
-	label, expired := eventsFor(name, pattern, cmp.Or(c.chosen, fmt.Sprint(c.database)))
+	label, expired := eventsFor(name, pattern, cmp.Or(c.chosen, fmt.Sprint(c.database.Index())))
 	namespace := cmp.Or(label, c.chosen, "0")
 	_, home := c.databaseNamed(namespace)
 	if home {
@@ -151,9 +151,11 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 	f.Notifier = keyspace.New(keyspace.Config{
 		Cluster: s.cfg.Client(), Namespace: ns.Name, Collections: ns.HasHeads(), Logger: s.cfg.Logger,
 		RoomBytes: func() int { return maxExpiryBytes / int(all.running.Load()) },
-		Emit: func(event string, key []byte) {
-			s.tracked.Changed(ns.ID, key)
-			f.notify(s.cfg.Hub, event, key)
+		Emit: func(event string, stored []byte) {
+			if n, key, ok := database.Number(0).Within(ns).Split(stored); ok {
+				s.tracked.Changed(ns.ID, stored, key)
+				f.notify(s.cfg.Hub, event, n, bytes.Clone(key)) // it is part of a large response
+			}
 		},
 	})
 	all.running.Add(1)
@@ -165,16 +167,15 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 }
 
 // notify delivers an event under all names that a namespace can have. Each subscription has one of them as its label.
-func (f *feed) notify(hub *pubsub.Hub, event string, stored []byte) {
-	n, key, ok := database.Split(bytes.Clone(stored)) // it is part of a large response
-	if f.ctx.Err() != nil || !ok {
+func (f *feed) notify(hub *pubsub.Hub, event string, n int, key []byte) {
+	if f.ctx.Err() != nil {
 		return
 	}
 	send := func(name, label string) {
 		hub.Notify(&pubsub.Message{NamespaceId: f.lineage, Channel: append([]byte(byKey+name+"__:"), key...), Payload: []byte(event)}, label)
 		hub.Notify(&pubsub.Message{NamespaceId: f.lineage, Channel: []byte(byEvent + name + "__:" + event), Payload: key}, label)
 	}
-	names := []string{strconv.Itoa(int(n))}
+	names := []string{strconv.Itoa(n)}
 	if send(names[0], anyDatabase); n == 0 {
 		names = append(names, f.namespace)
 	}

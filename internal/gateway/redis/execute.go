@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 
@@ -30,9 +31,10 @@ func newEnv(cfg *Config) engine.Env {
 
 // envIn completes an env for a namespace.
 func envIn(env engine.Env, t *topology.Topology, namespace string) *engine.Env {
-	env.Namespace, env.MaxValueBytes, env.Level = namespace, t.Settings.MaxValueBytes, t.Level
+	ns := t.Namespace(namespace)
+	env.Namespace, env.MaxValueBytes, env.Level = namespace, t.Settings.ValueBytes(ns), t.Level
 	env.Limits = engine.Limits{Bytes: max(engine.SmallBytes, 3*env.MaxValueBytes), Time: t.Settings.MaxScriptTime, ScriptTime: t.Settings.MaxScriptTime}
-	if ns := t.Namespace(namespace); ns != nil && ns.HasHeads() {
+	if ns != nil && ns.HasHeads() {
 		env.Rule, env.Events = ns.Partition, ns.Feed.On()
 	}
 	return &env
@@ -113,18 +115,13 @@ func replaced(err error) bool {
 
 // executeBy returns the result of a program that has taken effect, and sends its messages and hints.
 func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r engine.Result, err error) {
-	atomic, keyByKey := paths, paths[len(paths)-1] == direct
-	if keyByKey {
-		atomic = paths[:len(paths)-1]
-	}
-	if err = engine.ErrDeclined; len(atomic) > 0 {
-		r, err = c.atomically(atomic, p, f, keyByKey)
-	}
-	if keyByKey && servesKeyByKey(err, f) {
+	if paths[0] == direct {
 		r, err = c.directly(p, f)
+	} else {
+		r, err = c.atomically(paths, p, f)
 	}
-	if (waitsForPartition(err, f) || err == errManyValues) && c.withinPartition(f.Keys) {
-		r, err = c.atomically([]path{round}, p, f, false)
+	if waitsForPartition(err, f) && c.withinPartition(f.Keys) {
+		r, err = c.atomically([]path{round}, p, f)
 	}
 	if err != nil {
 		return engine.Result{}, err
@@ -132,7 +129,7 @@ func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r
 	if len(r.Ready) > 0 {
 		c.cfg.Hub.Signal(r.Ready)
 	}
-	if r.Written == nil && keyByKey && f.Any.Has(engine.Writes) { // single requests do not tell
+	if r.Written == nil && paths[0] == direct && f.Any.Has(engine.Writes) { // single requests do not tell
 		r.Written = f.Keys
 	}
 	c.invalidateWritten(r.Written)
@@ -148,31 +145,14 @@ func waitsForPartition(err error, f engine.Footprint) bool {
 		(len(f.Keys) <= 1 || !f.Any.Has(engine.Writes))
 }
 
-// servesKeyByKey reports whether a command for several keys can still be served after an error: if the values are too large for one
-// transaction, or the disks too full for locks. Deletions must free them nevertheless.
-func servesKeyByKey(err error, f engine.Footprint) bool {
-	if err == engine.ErrDeclined || err != nil && asError(err).Details[kverror.DetailRoundLimit] != "" {
-		return true
-	} else if err == nil || f.All.Has(engine.Blind) {
-		return false
-	}
-	if e, ok := errors.AsType[*client.Error](err); ok {
-		return !e.Is(client.ErrOutcomeUnknown) && (e.Is(client.ErrInvalidArgument) || e.Reason == kverror.ReasonDiskFull && f.Any.Has(engine.Writes))
-	}
-	return asError(err).Code == codes.InvalidArgument
-}
-
-// atomically runs a program within a round or as a transaction. An optional one is declined by a cluster without transactions.
-func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint, optional bool) (r engine.Result, err error) {
+// atomically runs a program within a round or as a transaction.
+func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint) (r engine.Result, err error) {
 	if len(f.Keys) > 0 || c.withinPartition(nil) { // in a namespace of one partition, a script needs no KEYS
 		done, refused := c.allowed(func() *kvv1.SessionCall { return c.request(p, f) })
 		if refused != nil {
 			return r, refused
 		}
 		defer func() { done(err) }()
-	}
-	if optional && c.cfg.RaiseLevel(c.ctx, topology.LevelTransactions) != nil {
-		return r, engine.ErrDeclined
 	}
 	var receipt client.Receipt
 	if err = engine.ErrDeclined; paths[0] == round {
@@ -182,6 +162,8 @@ func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint, o
 		r, receipt, err = c.optimistically(p, f)
 		if exceedsTransaction(err, f) && c.withinPartition(f.Keys) {
 			err = errNotInRound
+		} else if !p.Multi && f.All.Has(engine.KeyByKey) {
+			err = c.adviseFewerKeys(err, f)
 		}
 	}
 	if err == errNotInRound && paths[len(paths)-1] == round {
@@ -198,6 +180,22 @@ func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint, o
 var errNotInRound = refusal("the transaction or script exceeds %d keys, %d KiB of keys, %d MiB of values, or the memory or time of a small script: nothing was written. "+
 	"The higher limits of a partition do not apply if it contains CLIENT, INFO, PUBSUB and the like, or publishes without writing: send such commands separately",
 	txn.MaxKeys, txn.MaxKeyBytes>>10, txn.MaxBytes>>20)
+
+// adviseFewerKeys adds the way out to the error of a command such as MSET or DEL that could not be one transaction. The node never splits
+// the command by itself, because the client relies on its atomicity.
+func (c *call) adviseFewerKeys(err error, f engine.Footprint) error {
+	if exceedsTransaction(err, f) {
+		return refusal("%s is atomic, so across partitions it is limited to %d keys, %d KiB of keys and %d MiB including values: nothing was written. "+
+			"Send fewer keys in each command, or keep the keys in one partition, as with kvctl namespace set %s --partition none",
+			strings.ToUpper(c.def.Name), txn.MaxKeys, txn.MaxKeyBytes>>10, txn.MaxBytes>>20, c.namespace)
+	}
+	e, ok := errors.AsType[*client.Error](err)
+	if ok && e.Reason == kverror.ReasonDiskFull && !e.Is(client.ErrOutcomeUnknown) && f.All.Has(engine.Frees) {
+		return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonDiskFull,
+			"the disks are too full for the locks that an atomic %s of several keys needs: nothing was deleted. Delete one key in each command", strings.ToUpper(c.def.Name))
+	}
+	return err
+}
 
 // exceedsTransaction reports whether a transaction has failed at a limit that is higher within a partition.
 func exceedsTransaction(err error, f engine.Footprint) bool {

@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -49,6 +50,7 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 		return caspaxos.Declined, nil
 	}
 	t := i.cfg.Topology()
+	p.Database = p.Database.Within(t.Namespace(namespace))
 	env := envIn(i.env, t, namespace)
 	if size := tx.LargeBytes(); size > 0 {
 		env.Limits.Large, env.Limits.Bytes, env.Limits.Time = true, size, t.Settings.MaxCommandTime
@@ -131,6 +133,7 @@ func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.
 		return nil, refusal("%s", engine.NoCollections(name))
 	}
 	p := &engine.Program{Commands: topology.Convert(req.GetCommands(), (*kvv1.RedisCommand).GetWords), Multi: true, ShortReply: i.cfg.Topology().Level >= topology.LevelRedo}
+	p.Database = database.Verbatim
 	for n, args := range p.Commands {
 		var cmd *engine.Command
 		if len(args) > 0 {

@@ -19,9 +19,9 @@ func (s *Server) commandBytes() int { return s.cfg.Topology().Settings.CommandBy
 
 // mostBytes returns how many bytes a command may have, and the settings that raise that. What a value or a batch may have is checked later.
 func (c *conn) mostBytes() (bytes int, settings string) {
-	s := &c.cfg.Topology().Settings
-	most := 2*max(s.MaxValueBytes, s.MaxBatchBytes) + rpc.LargeBytes
 	c.locate()
+	s := &c.located.Settings
+	most := 2*max(s.ValueBytes(c.located.Namespace(c.namespace)), s.MaxBatchBytes) + rpc.LargeBytes
 	if c.caller != nil && c.hasCollections() && c.commandBytes()/4 > most {
 		return c.commandBytes() / 4, topology.KeyMaxCommandBytes
 	}

@@ -137,7 +137,7 @@ func (c *conn) windowOf(commands [][][]byte) *window {
 	}
 	most := c.transport.Begin(len(commands))
 	c.transport.End(0, 0)
-	groups, ordered, needsRound := map[string]*group{}, false, w.path == direct
+	groups, ordered := map[string]*group{}, false
 	for size := 0; w.commands < len(commands) && size < maxJoinedBytes; {
 		u, ok := c.unitOf(commands[w.commands:])
 		p, shared := rule.OfAll(u.keys)
@@ -160,24 +160,16 @@ func (c *conn) windowOf(commands [][][]byte) *window {
 			w.groups, groups[string(p)] = append(w.groups, u.group), u.group
 		}
 		for _, args := range u.runs {
-			needsRound = needsRound || u.traits.Has(engine.Writes) || !engine.Find(args).Has(engine.Direct) || len(u.sent) > 1
 			for _, word := range args {
 				size += len(word)
 			}
 		}
 		w.units, w.commands, u.group.commands = append(w.units, u), w.commands+len(u.sent), append(u.group.commands, u.runs...)
 	}
-	if len(w.units) == len(w.groups) || !needsRound && !(len(w.groups) == 1 && c.proposes(w.units[0].keys)) {
+	if len(w.units) == len(w.groups) {
 		return nil
 	}
 	return w
-}
-
-// proposes reports whether this node usually runs the rounds of some keys' partition. Gets of strings then share one check of the head, and
-// the rows that it has cached. At other nodes a round would cost them a second round trip.
-func (c *conn) proposes(keys [][]byte) bool {
-	ns := c.located.Namespace(c.namespace)
-	return ns != nil && len(keys) > 0 && c.located.Proposers(ns, keys[0])[0].Read == c.cfg.Roster.Self()
 }
 
 // runWindow runs the groups side by side, and then the units that these have not answered.

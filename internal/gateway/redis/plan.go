@@ -11,7 +11,7 @@ type path uint8
 
 const (
 	// direct runs it here, and sends a request for each use of a key. That is the fastest way for GET, SET, INCR and the like, and the only
-	// one in an ordinary namespace.
+	// one in an ordinary namespace. It is not atomic for several keys, so a conditional namespace takes it only for one.
 	direct path = iota
 	// round runs it within a Paxos round, at the node that has the rounds of its key or partition.
 	round
@@ -27,36 +27,21 @@ func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace, level t
 	if conditional {
 		_, shared = ns.Partition.OfAll(f.Keys)
 	}
-	keyByKey := lone && f.All.Has(engine.KeyByKey)
 	switch {
 	case lone && f.All.Has(engine.Direct) && len(f.Keys) <= 1 && !(shared && f.Any.Has(engine.Edits)):
 		return []path{direct}
 	case lone && !conditional && f.All.Has(engine.Plain): // nothing but strings can be there
 		return []path{direct}
-	case keyByKey && shared && !fitsTransaction(f):
-		return []path{round, direct}
-	case keyByKey && (!conditional || !fitsTransaction(f)):
-		return []path{direct}
-	case keyByKey && !writes && level < topology.LevelTransactions: // nothing has been written by a transaction yet
-		return []path{direct}
-	}
-	var paths []path
-	switch {
 	case !conditional || f.Any.Has(engine.Connection) || f.Any.Has(engine.Channels) && !writes: // it needs the connection, or other rights
-		paths = []path{transaction}
-	case shared && (writes || !f.All.Has(engine.Direct) || f.Any.Has(engine.AllKeys) || len(f.Keys) > txn.MaxKeys):
-		paths = []path{round, transaction}
+		return []path{transaction}
+	case shared && (writes || !f.All.Has(engine.Direct) || f.Any.Has(engine.AllKeys) || !fitsTransaction(f)):
+		return []path{round, transaction}
 	case shared: // reads of declared strings need a round only if they are too large for a transaction
-		paths = []path{transaction, round}
+		return []path{transaction, round}
 	case writes && len(f.Keys) == 1 && level >= topology.LevelFields:
-		paths = []path{round, transaction}
-	default:
-		paths = []path{transaction}
+		return []path{round, transaction}
 	}
-	if keyByKey { // programs that worked before there were transactions must keep working
-		paths = append(paths, direct)
-	}
-	return paths
+	return []path{transaction}
 }
 
 func fitsTransaction(f engine.Footprint) bool {

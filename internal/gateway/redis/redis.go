@@ -43,8 +43,6 @@ type Config struct {
 	Topology func() *topology.Topology
 	// SharesReads is coordinator.Coordinator.SharesReads.
 	SharesReads func(_ *topology.Namespace, key []byte) bool
-	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
-	RaiseLevel func(context.Context, topology.Level) error
 	// Run has an Interpreter run a program within a Paxos round: see coordinator.Run.
 	Run func(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) ([]byte, *kvv1.Receipt, error)
 	// Hold makes other writes of some keys wait for a moment: see coordinator.Hold.

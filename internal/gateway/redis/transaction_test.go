@@ -105,22 +105,3 @@ func TestStepsAreAtomic(t *testing.T) {
 		t.Errorf("b is %q, %v", v.Value, err)
 	}
 }
-
-// Commands that have more than a transaction can are served key by key.
-func TestMoreKeysThanATransactionHas(t *testing.T) {
-	t.Parallel()
-	r := dial(t, startCluster(t, 1).gateways[0])
-	r.want("+OK\r\n", "select", "1")
-	r.want("+OK\r\n", "mset", "a", "1", "b", "2")
-	for _, size := range [][2]int{{150, 1}, {5, 1 << 20}} {
-		var pairs, keys []string
-		for i := range size[0] {
-			pairs, keys = append(pairs, fmt.Sprint(i), strings.Repeat("x", size[1])), append(keys, fmt.Sprint(i))
-		}
-		r.want("+OK\r\n", append([]string{"mset"}, pairs...)...)
-		if reply := r.do(append([]string{"mget"}, keys...)...); strings.Count(reply, "x") != size[0]*size[1] {
-			t.Errorf("MGET: %.100q", reply)
-		}
-		r.want(fmt.Sprintf(":%d\r\n", size[0]), append([]string{"del"}, keys...)...)
-	}
-}

@@ -46,15 +46,15 @@ func (o partitionRound) mayLock() bool {
 
 // errNoLevel is the error of a large program for which the level could not be raised. refusal is nil if an earlier attempt has met
 // it. The error is final, because the ledger may have noted the verdict.
-func errNoLevel(refusal error, t *topology.Topology) error {
+func errNoLevel(refusal error, t *topology.Topology, ns *topology.Namespace) error {
 	if reasonOf(refusal) == kverror.ReasonOlderSoftware {
-		e := kverror.AsError(errTooLarge(caspaxos.Run, t))
+		e := kverror.AsError(errTooLarge(caspaxos.Run, t, ns))
 		e.Message += ", or finish the upgrade: " + kverror.AsError(refusal).Message
 		return e
 	}
 	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady,
 		"the orchestrators have to agree before the first large command of a cluster: nothing was written; try again, and see kvctl health").
-		With(kverror.DetailRoundLimit, true).With("final", true)
+		With("final", true)
 }
 
 // noteLock notes what a decided round has done to the lock of the partition.
@@ -256,9 +256,9 @@ func (c *Coordinator) shortened(ctx context.Context, ns *topology.Namespace, reg
 		return program, nil
 	}
 	if !ns.Partition.IsHead(register) {
-		err = errTooLarge(caspaxos.Run, c.cfg.Fence.Topology())
+		err = errTooLarge(caspaxos.Run, c.cfg.Fence.Topology(), ns)
 	} else if err = c.cfg.RaiseLevel(ctx, topology.LevelRedo); err != nil {
-		err = errNoLevel(err, c.cfg.Fence.Topology())
+		err = errNoLevel(err, c.cfg.Fence.Topology(), ns)
 	} else if program, err = c.newRowStore(ctx, ns, register).attach(program); err != nil {
 		return nil, unavailable(err)
 	}

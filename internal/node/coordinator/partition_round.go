@@ -262,7 +262,7 @@ func (o partitionRound) errTooLarge(c *keyChange, out caspaxos.Outcome) error {
 	case out.Repeated && len(out.Reply) > 0:
 		return errManyWrites(t.Settings.CommandBytes(o.c.cfg.MemoryBytes))
 	case c.Verb == caspaxos.Run:
-		return errNoLevel(o.rows.levelRefusal, t)
+		return errNoLevel(o.rows.levelRefusal, t, o.prepare.namespace)
 	}
-	return errTooLarge(c.Verb, o.prepare.topology)
+	return errTooLarge(c.Verb, o.prepare.topology, o.prepare.namespace)
 }

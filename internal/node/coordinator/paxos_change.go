@@ -141,7 +141,7 @@ func (of mutation) withExpiry() mutation {
 
 func (c *Coordinator) changeOf(of mutation, t *topology.Topology, ns *topology.Namespace) caspaxos.Change {
 	return caspaxos.Change{
-		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.MaxValueBytes,
+		Verb: of.verb, Value: of.value, By: of.by, MaxValue: t.Settings.ValueBytes(ns),
 		Expiry: expiryOf(of.ttlMillis, of.moment, ns), KeepExpiry: of.keepsExpiry,
 	}
 }

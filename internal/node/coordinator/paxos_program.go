@@ -258,14 +258,14 @@ func (c *Coordinator) interpret(ctx context.Context, namespace string, program [
 }
 
 // errTooLarge is the error of caspaxos.TooLarge. Clients that repeat a request know by VALUE_TOO_LONG that no attempt has taken effect.
-func errTooLarge(verb caspaxos.Verb, t *topology.Topology) error {
+func errTooLarge(verb caspaxos.Verb, t *topology.Topology, ns *topology.Namespace) error {
 	code, reason, read := codes.FailedPrecondition, kverror.ReasonValueTooLong, caspaxos.MaxLoadBytes
 	if verb == caspaxos.Run {
 		code, reason, read = codes.InvalidArgument, kverror.ReasonBadRequest, caspaxos.MaxReadBytes
 	}
 	return kverror.Errorf(code, reason,
 		"a command, script or transaction can use %d keys of a partition, read %d MiB and write %d MiB, counting whole values: nothing was written; do it in smaller parts",
-		caspaxos.MaxKeys, read>>20, caspaxos.MaxWriteBytes(t.Settings.MaxValueBytes)>>20).With(kverror.DetailRoundLimit, true)
+		caspaxos.MaxKeys, read>>20, caspaxos.MaxWriteBytes(t.Settings.ValueBytes(ns))>>20)
 }
 
 // errManyWrites is errTooLarge for a large program.

@@ -126,7 +126,7 @@ func (o keyRound) updateWaiting() { o.c.queues.decided(o.at, o.decidedRecord()) 
 func (keyRound) complete(_ *keyChange, d decision) (decision, error) { return d, nil }
 
 func (o keyRound) errTooLarge(c *keyChange, _ caspaxos.Outcome) error {
-	return errTooLarge(c.Verb, o.prepare.topology)
+	return errTooLarge(c.Verb, o.prepare.topology, o.prepare.namespace)
 }
 
 // rowsOf implements programHost.

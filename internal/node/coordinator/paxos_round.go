@@ -191,7 +191,7 @@ var errProposalTooLarge = errors.New("the record of the round is too large")
 func (o *paxosRound) checkProposal(sizeBytes int) error {
 	for i := len(o.changes) - 1; i >= 0 && sizeBytes > caspaxos.MaxProposalBytes; i-- {
 		if last := o.changes[i]; o.outcomes[i].Verdict != caspaxos.Postponed {
-			o.failIf(func(c *keyChange) bool { return c == last }, errTooLarge(last.Verb, o.prepare.topology))
+			o.failIf(func(c *keyChange) bool { return c == last }, errTooLarge(last.Verb, o.prepare.topology, o.prepare.namespace))
 			return errProposalTooLarge
 		}
 	}

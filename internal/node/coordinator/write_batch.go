@@ -177,7 +177,7 @@ func checkBatch(r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespa
 		}
 		seen[string(op.GetKey())] = i
 	}
-	if size > limit {
+	if size > limit && len(ops) > 1 { // a single value has its own limit, which may be higher
 		return badRequest("operations", size, limit, "batch has %d bytes: the limit is %d", size, limit)
 	}
 	return nil

@@ -180,7 +180,7 @@ func checkWrite(key, value []byte, ttlMillis uint64, t *topology.Topology, ns *t
 	if ns.HasHeads() && partition.IsCompound(value) {
 		return errCompoundMark()
 	}
-	if limit := t.Settings.MaxValueBytes; len(value) > limit {
+	if limit := t.Settings.ValueBytes(ns); len(value) > limit {
 		return badRequest("value", len(value), limit, "value has %d bytes: the limit is %d; %s", len(value), limit, topology.RaiseValues(len(value)))
 	}
 	return nil

@@ -41,7 +41,7 @@ const (
 
 	// Plain: it needs no conditional namespace.
 	Plain
-	// Direct: single requests can serve it if it has at most one key. KeyByKey: also if it has more, but then not atomically.
+	// Direct: single requests can serve it if it has at most one key. KeyByKey: in a plain namespace also if it has more, but then not atomically.
 	Direct
 	KeyByKey
 	// Edits: it replaces a value that it has read, so as single requests it begins again under contention.

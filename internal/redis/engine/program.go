@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"encoding/binary"
 	"slices"
 
@@ -112,8 +113,11 @@ const (
 	programFailed
 
 	flagRESP3, flagMulti, flagWoken, flagShortReply, flagImpatient, flagProbes = 1, 2, 4, 8, 16, 32
-	databaseShift                                                              = 8
-	knownFlags                                                                 = 2*flagProbes - 1 | (database.Count-1)<<databaseShift
+	// flagEscapes is set for a program of database 0 with a marked word, unless the program is database.Verbatim. Older nodes take all keys
+	// verbatim. So they decline the programs that they would misunderstand, and no others.
+	flagEscapes   = 64
+	databaseShift = 8
+	knownFlags    = 2*flagEscapes - 1 | (database.Count-1)<<databaseShift
 
 	blockedMark = 0
 )
@@ -125,8 +129,15 @@ func flag(set bool, bit uint64) uint64 {
 	return 0
 }
 
+// hasMarkedWord reports whether the program belongs to database 0, and has a word that may be the stored key of another database.
+func (p *Program) hasMarkedWord() bool {
+	isMarked := func(word []byte) bool { return bytes.HasPrefix(word, []byte(database.Mark)) }
+	return p.Database.Index() == 0 && slices.ContainsFunc(p.Commands, func(args [][]byte) bool { return slices.ContainsFunc(args, isMarked) })
+}
+
 // Encode returns the encoding of the program.
 func (p *Program) Encode() []byte {
+	escapes := p.Database != database.Verbatim && p.hasMarkedWord()
 	size := 64
 	for _, args := range p.Commands {
 		for _, a := range args {
@@ -134,7 +145,8 @@ func (p *Program) Encode() []byte {
 		}
 	}
 	b := binary.AppendUvarint(make([]byte, 0, size), flag(p.RESP3, flagRESP3)|flag(p.Multi, flagMulti)|flag(p.Woken, flagWoken)|
-		flag(p.ShortReply, flagShortReply)|flag(p.Impatient, flagImpatient)|flag(p.Probes, flagProbes)|uint64(p.Database)<<databaseShift)
+		flag(p.ShortReply, flagShortReply)|flag(p.Impatient, flagImpatient)|flag(p.Probes, flagProbes)|flag(escapes, flagEscapes)|
+		uint64(p.Database.Index())<<databaseShift)
 	b = binary.AppendUvarint(b, uint64(len(p.Watches)))
 	for _, w := range p.Watches {
 		b = varint.AppendBytes(b, w.Key)
@@ -155,7 +167,7 @@ func (p *Program) Encode() []byte {
 	return b
 }
 
-// DecodeProgram is the inverse of Program.Encode. The program aliases b.
+// DecodeProgram is the inverse of Program.Encode, except that database.Only becomes 0. The program aliases b.
 func DecodeProgram(b []byte) (_ *Program, ok bool) {
 	in := varint.Reader{Rest: b}
 	flags := in.Number()
@@ -178,6 +190,9 @@ func DecodeProgram(b []byte) (_ *Program, ok bool) {
 			args[i] = in.Bytes()
 		}
 		p.Commands = append(p.Commands, args)
+	}
+	if flags&flagEscapes == 0 && p.hasMarkedWord() {
+		p.Database = database.Verbatim
 	}
 	return p, !in.Bad && flags&^knownFlags == 0
 }

@@ -26,22 +26,30 @@ func OnePartition(rule partition.Rule) bool {
 	return one
 }
 
-// scanKeys yields the keys of the program's database. The start of the range is a stored key.
+// scanKeys yields the keys of the program's database that have the prefix of the range, and perhaps others. The start of the range is a
+// stored key. At a key of another database, the scan continues with the next range of its own.
 func (c *call) scanKeys(r Range, yield func(key, value []byte) bool) {
-	r.Prefix = append(c.program.Database.Prefix(), r.Prefix...)
-	for skips := true; skips; r.Start = []byte(database.End) {
-		skips = false
+	db := c.program.Database
+	r.Prefix = db.PrefixOf(r.Prefix)
+	for {
+		var foreign []byte
 		seen := 0
 		check(c.rows.Scan(r, func(stored, value []byte) bool {
-			n, key, ok := database.Split(stored)
-			if skips = !ok || n != c.program.Database; skips {
+			index, key, ok := db.Split(stored)
+			if !ok || index != db.Index() {
+				foreign = bytes.Clone(stored)
 				return false
 			}
 			seen++
 			c.budget.Step(1)
 			return yield(present(key), value) && seen != r.Limit
 		}))
-		r.Limit = max(r.Limit-seen, 0)
+		if foreign == nil {
+			return
+		}
+		ranges := db.Ranges() // foreign keys are only found by database 0, whose last range follows all of them
+		next := slices.IndexFunc(ranges, func(own database.Range) bool { return bytes.Compare(own.Start, foreign) > 0 })
+		r.Start, r.Limit = ranges[next].Start, max(r.Limit-seen, 0)
 	}
 }
 

@@ -31,6 +31,9 @@ func TestRedis(t *testing.T) {
 	}
 	c := startCluster(t, t.TempDir(), 3)
 	bin := os.Getenv("KVASIR_BIN")
+	if out, err := exec.Command(filepath.Join(bin, "kvctl"), "--endpoints", c.nodes[0].ClientAddr, "config", "set", "redis.database_0", "-").CombinedOutput(); err != nil {
+		t.Fatalf("make database 0 plain: %v: %s", err, out)
+	}
 	if out, err := exec.Command(filepath.Join(bin, "kvctl"), "--endpoints", c.nodes[0].ClientAddr, "namespace", "create", "1", "--conditional").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

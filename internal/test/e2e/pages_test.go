@@ -96,7 +96,7 @@ func runPage(t *testing.T, bin, commands string) {
 	commands = strings.NewReplacer(" && ", "\n", "bin/kvctl", "kvctl", "/tmp/", home+"/", "/mnt/backups", home+"/mnt").Replace(commands)
 	script := fmt.Sprintf(`set -eEu
 trap 'echo "failed: ${FUNCNAME:-$BASH_COMMAND} $*" >&2' ERR
-command -v redis-cli >/dev/null || redis-cli() { [ "$3" != set ] || kvctl put "$4" "$5"; [ "${5:-}" != incr ] || kvctl incr "$6" -n playground; }
+command -v redis-cli >/dev/null || redis-cli() { [ "$3" != set ] || kvctl put "$4" "$5" -n redis; case "$3" in incr|rpush) kvctl put "$4" 1 -n redis; esac; }
 kvctl() { # a cluster of its own port, unless the page names one
 	case "$*" in
 	"dev --"*--port*|"dev --help") command kvctl "$@" ;;

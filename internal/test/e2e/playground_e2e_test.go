@@ -66,6 +66,8 @@ func (s *shell) want(code int, commands string, texts ...string) {
 func TestE2EPlayground(t *testing.T) {
 	s := newShell(t)
 	s.want(0, "kvctl dev --detach --nodes 2 --port $P", "incr clicks -n playground", "!warning")
+	s.want(0, "redis-cli -p $R rpush jobs mail; kvctl get jobs -n redis", "mail")
+	s.want(0, "kvctl config set redis.database_0 -; until redis-cli -p $R llen jobs | grep ERR || [ $SECONDS -gt 60 ]; do sleep 0.1; done", "namespace default")
 	s.want(0, "redis-cli -p $((R+10)) -n 15 incr n; curl -sS -X POST $H/v1/incr/playground/n; kvctl incr n -n playground", "1\n", `"value":2`, "3\n")
 	s.want(0, "redis-cli -p $R -n 15 client info", " db=15 ")
 	s.want(0, `exec 3< <(timeout 60 redis-cli -p $R subscribe __keyspace@15__:k); trap "kill $!" EXIT
@@ -154,7 +156,7 @@ func TestE2EPlaygroundShrinks(t *testing.T) {
 	s.want(0, "kvctl dev --detach --nodes 2 --port $P")
 	s.want(2, "kvctl node decommission node2 --yes", "namespace default has N=2", "!lowering")
 	s.want(0, "kvctl namespace set default --n 1 --wait; kvctl put k v -n playground")
-	s.want(2, "kvctl node decommission node2 --yes", "namespace playground has N=2")
+	s.want(2, "kvctl node decommission node2 --yes", "namespace redis has N=2", "!lowering")
 	s.want(0, "kvctl del k -n playground; kvctl node decommission node2 --yes --wait; kvctl incr n -n playground", "lowering N")
 }
 

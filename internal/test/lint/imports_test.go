@@ -50,8 +50,9 @@ var layers = map[string][][]string{
 	"cli": {
 		{"terminal"},
 		{"connect"},
-		{"habits", "events"},
-		{"operation", "playground", "reports", "links"},
+		{"habits", "events", "database0"},
+		{"operation"},
+		{"playground", "reports", "links"},
 		{"records", "watch", "importexport", "bench", "ring", "nodes", "access", "settings", "backups", "recovery", "dev", "prepare"},
 	},
 }

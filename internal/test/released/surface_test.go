@@ -40,7 +40,12 @@ var lists = map[string]func(*testing.T) []string{
 
 // changed has the lines of releases that are no longer true on purpose, and why nobody is
 // harmed.
-var changed = map[string]string{}
+var changed = map[string]string{
+	`kvorch --bootstrap.redis.database_0 string "-"`: newDatabase0,
+	"kvorch     database_0: '-'":                     newDatabase0,
+}
+
+const newDatabase0 = "only new clusters get another database 0, and the changelog says how to keep default"
 
 // Nothing that a release offered is gone or different.
 func TestLists(t *testing.T) {

@@ -192,6 +192,7 @@ func (w *World) addOrchestrator(name, host string, peers []orchestrator.Peer) {
 		cfg.Listen, cfg.AdminListen, cfg.GossipListen, cfg.RaftListen = host+":7390", host+":7391", host+":7392", host+":7393"
 		cfg.Bootstrap.FoundingNodes, cfg.Bootstrap.Vnodes = w.cfg.Nodes, w.cfg.Vnodes
 		cfg.Bootstrap.Settings.HealthChecks = topology.HealthChecks{Interval: time.Second, Timeout: 500 * time.Millisecond, HealthyThreshold: 2, UnhealthyThreshold: 3}
+		cfg.Bootstrap.Settings.Database0, cfg.Bootstrap.Settings.RedisValueBytes = "", 0 // a world has only the namespaces that its test uses
 		if w.cfg.MaxHints > 0 {
 			cfg.Bootstrap.Settings.MaxHints = w.cfg.MaxHints
 		}

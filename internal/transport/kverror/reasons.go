@@ -192,8 +192,6 @@ var effects = map[string]effect{
 const (
 	// DetailBusy: the request has waited while its partition was locked for a large program.
 	DetailBusy = "busy"
-	// DetailRoundLimit: the request exceeds the limits of a Paxos round.
-	DetailRoundLimit = "round_limit"
 	// DetailUnreachable has the addresses of the orchestrators that could not be reached, separated by commas.
 	DetailUnreachable = "unreachable"
 )

@@ -148,7 +148,6 @@ func (o *observed) under(rule partition.Rule) verdict {
 		return verdict{failure: "it has KEYS, SCAN or DBSIZE within a transaction or script", keys: keys}
 	case stray == nil:
 		return verdict{}
-	case lone && f.All.Has(engine.KeyByKey):
 	case len(f.Keys) > txn.MaxKeys:
 		return verdict{failure: fmt.Sprintf("it has more than %d keys", txn.MaxKeys), keys: stray}
 	case f.Bytes > txn.MaxBytes || sizeOf(f.Keys) > txn.MaxKeyBytes:

@@ -32,12 +32,11 @@ func NewMailbox() *Mailbox { return &Mailbox{ready: make(chan struct{}, 1)} }
 // Ready returns a channel that has a value when invalidations may wait.
 func (m *Mailbox) Ready() <-chan struct{} { return m.ready }
 
-// Add invalidates a stored key.
-func (m *Mailbox) Add(stored string) {
+// Add invalidates a key, as the client names it.
+func (m *Mailbox) Add(key string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	_, key, _ := database.Split([]byte(stored))
-	if m.keys, m.bytes = append(m.keys, key), m.bytes+len(key)+entryBytes/4; m.bytes > maxMailboxBytes {
+	if m.keys, m.bytes = append(m.keys, []byte(key)), m.bytes+len(key)+entryBytes/4; m.bytes > maxMailboxBytes {
 		m.keys = nil
 	}
 	select {
@@ -74,7 +73,8 @@ type entry struct {
 type Client struct {
 	table *Table
 	to    *Mailbox
-	read  map[entry]struct{}
+	// read has the keys by which the client has named the entries.
+	read map[entry]string
 	// prefixes are those of the keys in namespace of which it hears without having read them.
 	namespace uint32
 	prefixes  []string
@@ -83,7 +83,7 @@ type Client struct {
 // Join adds a client, which must Leave.
 func (t *Table) Join(to *Mailbox) *Client {
 	t.clients.Add(1)
-	return &Client{table: t, to: to, read: map[entry]struct{}{}}
+	return &Client{table: t, to: to, read: map[entry]string{}}
 }
 
 // Clients returns how many there are.
@@ -121,9 +121,9 @@ func (c *Client) Broadcast(namespace uint32, prefixes []string) {
 	c.namespace, c.prefixes, t.broadcasts[c] = namespace, prefixes, struct{}{}
 }
 
-// Reads has the client hear of the next change of a stored key. It must be called before the key is read.
-func (c *Client) Reads(namespace uint32, stored []byte) {
-	t, e := c.table, entry{namespace, string(stored)}
+// Reads has the client hear of the next change of a key. It must be called before the key is read.
+func (c *Client) Reads(namespace uint32, db database.Number, key []byte) {
+	t, e := c.table, entry{namespace, string(db.Stored(key))}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if _, known := c.read[e]; known {
@@ -141,14 +141,17 @@ func (c *Client) Reads(namespace uint32, stored []byte) {
 	if t.readers[e] == nil {
 		t.readers[e] = map[*Client]struct{}{}
 	}
-	t.readers[e][c], c.read[e], t.bytes = struct{}{}, struct{}{}, t.bytes+len(e.stored)+entryBytes
+	t.readers[e][c] = struct{}{}
+	c.read[e] = e.stored[len(e.stored)-len(key):] // the key is the end of the stored one, and so takes no memory
+	t.bytes += len(e.stored) + entryBytes
 }
 
 func (t *Table) invalidate(e entry, except *Client) {
 	for c := range t.readers[e] {
-		if c.forget(e); c != except {
-			c.to.Add(e.stored)
+		if c != except {
+			c.to.Add(c.read[e])
 		}
+		c.forget(e)
 	}
 }
 
@@ -159,18 +162,17 @@ func (t *Table) Written(namespace uint32, stored []byte, except *Client) {
 	t.invalidate(entry{namespace, string(stored)}, except)
 }
 
-// Changed tells all clients of a change.
-func (t *Table) Changed(namespace uint32, stored []byte) {
+// Changed tells all clients of a change of a stored key, which they know as key.
+func (t *Table) Changed(namespace uint32, stored, key []byte) {
 	if t.Clients() == 0 {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.invalidate(entry{namespace, string(stored)}, nil)
-	_, key, _ := database.Split(stored)
 	for c := range t.broadcasts {
 		if c.namespace == namespace && slices.ContainsFunc(c.prefixes, func(prefix string) bool { return strings.HasPrefix(string(key), prefix) }) {
-			c.to.Add(string(stored))
+			c.to.Add(string(key))
 		}
 	}
 }

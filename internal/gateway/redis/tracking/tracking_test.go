@@ -3,22 +3,37 @@ package tracking
 import (
 	"fmt"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 )
 
 func TestAKeyIsInvalidatedOnce(t *testing.T) {
 	var table Table
 	box := NewMailbox()
 	c := table.Join(box)
-	c.Reads(1, []byte("__db@3__:a"))
-	c.Reads(1, []byte("b"))
-	table.Changed(2, []byte("b"))
+	c.Reads(1, 3, []byte("a"))
+	c.Reads(1, 0, []byte("b"))
+	table.Changed(2, []byte("b"), []byte("b"))
 	table.Written(1, []byte("__db@3__:a"), nil)
-	table.Changed(1, []byte("__db@3__:a"))
+	table.Changed(1, []byte("__db@3__:a"), []byte("a"))
 	if keys, all := box.Take(); fmt.Sprintf("%s", keys) != "[a]" || all {
 		t.Errorf("the client is told %q, or of all keys: %t", keys, all)
 	}
 	if c.Leave(); table.bytes+len(table.readers)+table.Clients() > 0 {
 		t.Error("something is left of the client")
+	}
+}
+
+func TestAKeyIsInvalidatedAsTheClientNamesIt(t *testing.T) {
+	var table Table
+	box := NewMailbox()
+	c := table.Join(box)
+	c.Reads(1, 0, []byte("__db@3__:a"))
+	c.Reads(2, database.Only, []byte("__db@3__:b"))
+	table.Written(1, []byte("__db@0__:__db@3__:a"), nil)
+	table.Written(2, []byte("__db@3__:b"), nil)
+	if keys, _ := box.Take(); fmt.Sprintf("%s", keys) != "[__db@3__:a __db@3__:b]" {
+		t.Errorf("the client is told %q", keys)
 	}
 }
 
@@ -28,7 +43,7 @@ func TestWhatDoesNotFitIsInvalidated(t *testing.T) {
 	c, told := table.Join(box), 0
 	const keys, keyBytes = 20_000, 4000
 	for i := range keys {
-		c.Reads(1, fmt.Appendf(nil, "%*d", keyBytes, i))
+		c.Reads(1, 0, fmt.Appendf(nil, "%*d", keyBytes, i))
 		taken, _ := box.Take()
 		told += len(taken)
 	}
@@ -36,7 +51,7 @@ func TestWhatDoesNotFitIsInvalidated(t *testing.T) {
 		t.Errorf("the table has %d bytes and %d keys, and %d were invalidated", table.bytes, len(c.read), told)
 	}
 	for e := range c.read {
-		table.Changed(1, []byte(e.stored))
+		table.Changed(1, []byte(e.stored), []byte(e.stored))
 	}
 	if keys, all := box.Take(); keys != nil || !all {
 		t.Errorf("a full mailbox has %d keys, and invalidates all: %t", len(keys), all)

@@ -29,7 +29,8 @@ func (portStore) Load(context.Context, [][]byte, [][]byte) error { return errors
 
 // redisPortStore has a connection for each caller.
 func redisPortStore(k *kvasir, node int) portStore {
-	c := goredis.NewClient(&goredis.Options{Addr: address(k.redisPort(node)), PoolSize: threadsPerNode, ReadTimeout: opTimeout})
+	useDefault := func(ctx context.Context, conn *goredis.Conn) error { return conn.Do(ctx, "select", "default").Err() }
+	c := goredis.NewClient(&goredis.Options{Addr: address(k.redisPort(node)), PoolSize: threadsPerNode, ReadTimeout: opTimeout, OnConnect: useDefault})
 	return portStore{
 		read:  redisStore{client: c}.Read,
 		write: func(ctx context.Context, key, value []byte) error { return c.Set(ctx, string(key), value, 0).Err() },
