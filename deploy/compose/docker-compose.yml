@@ -2,7 +2,7 @@
 # Works with docker-compose 1.29 and Compose v2. From the host:
 #   bin/kvctl --endpoints 127.0.0.1:7500,127.0.0.1:7510 put greeting hello
 #   curl localhost:7505/v1/kv/default/greeting
-#   redis-cli -p 7504 get greeting
+#   redis-cli -p 7504 incr visits
 #
 # The cluster has no TLS, so its processes need the setting insecure to reach each other. Its ports
 # are published only on loopback. Before you publish one elsewhere, add TLS: see secure.yml.

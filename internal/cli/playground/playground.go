@@ -12,10 +12,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
+	"github.com/kvasirdb/kvasir/internal/cli/database0"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -53,7 +52,7 @@ func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) 
 		epoch, err := create()
 		switch e := kverror.AsError(err); {
 		case err == nil:
-			return awaitEpoch(ctx, cluster, epoch)
+			return cluster.AwaitEpoch(ctx, epoch)
 		case e.Code == codes.AlreadyExists:
 			return nil
 		case e.Reason != kverror.ReasonNoAnswer || attempt == createAttempts || !terminal.Sleep(ctx, createPause):
@@ -62,24 +61,11 @@ func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) 
 	}
 }
 
-// awaitEpoch waits until all nodes that run have applied an epoch.
-func awaitEpoch(ctx context.Context, cluster *connect.Connection, epoch uint64) error {
-	behind := func(n *view.Node) bool { return n.Status.GetEpoch() < epoch && n.Down() == "" }
-	v, err := connect.Await(ctx, cluster, behind)
-	if late := v.NamesOf(behind); err == nil && len(late) > 0 {
-		return fmt.Errorf("%s has not applied epoch %s", late[0], topology.EpochString(epoch))
-	}
-	return err
-}
-
 // Original reports whether a namespace is the playground that kvctl dev has created. The topology has no field for that, because
 // older versions would not keep it. So it is recognized as the first namespace that was added to a cluster on one machine, with
 // the name and the settings that Create gives it.
 func Original(t *topology.Topology, ns *topology.Namespace) bool {
-	last := uint32(topology.FoundingNamespaceID + 1)
-	if t.Settings.Database0 != "" { // the cluster may have been founded with it
-		last++
-	}
+	const last = database0.ID + 1 // the cluster may have been founded with a database 0
 	elsewhere := func(n topology.Node) bool { return !strings.HasPrefix(n.Address, devcluster.Host+":") }
 	return ns != nil && ns == t.Playground() && ns.ID <= last && ns.Feed.FromCreation && ns.Feed.Keep == feed &&
 		!slices.ContainsFunc(t.Nodes, elsewhere)
@@ -87,20 +73,7 @@ func Original(t *topology.Topology, ns *topology.Namespace) bool {
 
 // Unused reports whether a namespace is the original playground, and has no records.
 func Unused(ctx context.Context, cluster *connect.Connection, t *topology.Topology, ns *topology.Namespace) bool {
-	return Original(t, ns) && ns.Name != t.Database0() && IsEmpty(ctx, cluster, name)
-}
-
-// IsEmpty reports whether a namespace is known to have no records.
-func IsEmpty(ctx context.Context, cluster *connect.Connection, namespace string) bool {
-	c, err := cluster.OpenClient(ctx, cluster.Timeout)
-	if err != nil {
-		return false
-	}
-	defer c.Close()
-	for range c.Scan(ctx, client.Range{Limit: 1, KeysOnly: true}, client.Namespace(namespace)) {
-		return false // a record, or an error
-	}
-	return true
+	return Original(t, ns) && ns.Name != t.Database0() && cluster.IsEmpty(ctx, name)
 }
 
 // Claim calls take, which gives a name to a namespace. If the unused playground has that name, it is replaced: scripts that create
@@ -120,7 +93,7 @@ func Claim(ctx context.Context, cluster *connect.Connection, wanted string, take
 	if err != nil {
 		return refusal
 	}
-	if awaitEpoch(ctx, cluster, renamed.GetEpoch()) == nil && IsEmpty(ctx, cluster, setAside) {
+	if cluster.AwaitEpoch(ctx, renamed.GetEpoch()) == nil && cluster.IsEmpty(ctx, setAside) {
 		refusal = take()
 	}
 	ctx = context.WithoutCancel(ctx)

@@ -10,7 +10,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
-	"github.com/kvasirdb/kvasir/internal/cli/playground"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/console/view"
@@ -47,7 +46,7 @@ func (r planRequest) mayLower(ctx context.Context, cluster *connect.Connection, 
 	}
 	// Somebody who has lowered the N of default need not know of the unused namespaces that the cluster came with.
 	return !slices.ContainsFunc(wider, func(ns topology.Namespace) bool {
-		return ns.Name == topology.DefaultNamespace || !playground.IsEmpty(ctx, cluster, ns.Name)
+		return ns.Name == topology.DefaultNamespace || !cluster.IsEmpty(ctx, ns.Name)
 	})
 }
 

@@ -41,15 +41,20 @@ var lists = map[string]func(*testing.T) []string{
 // changed has the lines of releases that are no longer true on purpose, and why nobody is
 // harmed.
 var changed = map[string]string{
-	`kvnode --admin_tls string "off"`:        autoWithTLS,
-	`kvorch --admin_tls string "off"`:        autoWithTLS,
-	`kvorch --bootstrap.access string "off"`: autoWithTLS,
-	`kvnode admin_tls: "off"`:                autoWithTLS,
-	`kvorch admin_tls: "off"`:                autoWithTLS,
-	`kvorch   access: "off"`:                 autoWithTLS,
+	`kvnode --admin_tls string "off"`:                autoWithTLS,
+	`kvorch --admin_tls string "off"`:                autoWithTLS,
+	`kvorch --bootstrap.access string "off"`:         autoWithTLS,
+	`kvnode admin_tls: "off"`:                        autoWithTLS,
+	`kvorch admin_tls: "off"`:                        autoWithTLS,
+	`kvorch   access: "off"`:                         autoWithTLS,
+	`kvorch --bootstrap.redis.database_0 string "-"`: newDatabase0,
+	"kvorch     database_0: '-'":                     newDatabase0,
 }
 
-const autoWithTLS = "the default auto is off without TLS; with TLS, the changelog has an upgrade step"
+const (
+	autoWithTLS  = "the default auto is off without TLS; with TLS, the changelog has an upgrade step"
+	newDatabase0 = "only new clusters get another database 0, and the changelog says how to keep default"
+)
 
 // Nothing that a release offered is gone or different.
 func TestLists(t *testing.T) {
