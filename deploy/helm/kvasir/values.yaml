@@ -4,8 +4,8 @@ image: kvasir:dev
 imagePullSecrets: []
 # The DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
-# Never puts two nodes, or two orchestrators, on one machine. Otherwise that is only avoided, so that a trial fits on one.
-onePerMachine: false
+# Never puts two nodes, or two orchestrators, on one machine. With false, that is only avoided. null is true, except in a trial without TLS.
+onePerMachine: null
 # How long a Pod that is to stop continues to serve while another replica or orchestrator is down. 0 stops it at once.
 stopWaitSeconds: 3600
 # The PriorityClass of all Pods. With a high one, other Pods do not take the machines that have their disks.

@@ -7,6 +7,12 @@ lacks is read with get or hasKey, and has its default here, too. */}}
 {{ int (ternary (get .Values "stopWaitSeconds") 3600 (hasKey .Values "stopWaitSeconds")) }}
 {{- end }}
 
+{{/* Not empty if no machine may have two nodes, or two orchestrators. */}}
+{{- define "kvasir.onePerMachine" -}}
+{{- $chosen := get .Values "onePerMachine" -}}
+{{ if ternary $chosen .Values.tls.enabled (kindIs "bool" $chosen) }}yes{{ end }}
+{{- end }}
+
 {{/* Not empty if the orchestrators operate the release. */}}
 {{- define "kvasir.autonomy" -}}
 {{ if get (get .Values "autonomy" | default dict) "enabled" }}yes{{ end }}

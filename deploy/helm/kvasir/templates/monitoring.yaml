@@ -13,7 +13,7 @@ spec:
   endpoints:
     - port: admin
       interval: 15s
-      {{- if .Values.monitoring.tokenSecret }}
+      {{- if get .Values.monitoring "tokenSecret" }}
       scheme: https
       authorization: {credentials: {name: {{ quote .Values.monitoring.tokenSecret }}, key: token}}
       # Prometheus connects to the addresses of the Pods, which all have the same certificate.
@@ -21,7 +21,7 @@ spec:
         ca: {secret: {name: {{ quote .Values.tls.secret }}, key: ca.crt}}
         serverName: {{ printf "%s-node-0.%s" .Release.Name (include "kvasir.domain" (dict "root" . "role" "node")) | quote }}
       {{- else if and .Values.tls.enabled (not (and (hasKey .Values.nodes.settings "admin_tls") (hasKey .Values.orchestrators.settings "admin_tls"))) }}
-      {{- fail "with TLS, Prometheus needs a token to get the metrics: set monitoring.tokenSecret (see Monitoring in docs/operate/kubernetes.md)" }}
+      {{- fail "with TLS, Prometheus needs a token to get the metrics: set monitoring.tokenSecret (see Monitoring in docs/operate/kubernetes.md; if you are upgrading, see the upgrade steps in docs/CHANGELOG.md)" }}
       {{- end }}
       # The labels that the alerts and the dashboard use.
       relabelings:

@@ -104,7 +104,7 @@ spec:
         {{- end }}
         # Machines are no spread constraint, since the scheduler ignores all of those where machines have no zone.
         podAntiAffinity:
-          {{- if $.Values.onePerMachine }}
+          {{- if include "kvasir.onePerMachine" $ }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ toJson $labels }}}}
           {{- else }}

@@ -113,14 +113,16 @@ func strictly(err error) field.ErrorList {
 	return field.ErrorList{field.InternalError(nil, err)}
 }
 
-// checkSettings has today's programs read their files. Pods without TLS get the setting insecure as a variable.
+// checkSettings has today's programs read their files. Pods get insecure or the gossip key as a variable.
 func checkSettings(t *testing.T, files map[string]string) {
 	for program, flags := range map[string]string{
 		"kvnode": "--name shop-node-0 --advertise n:7400 --admin_advertise n:7401 --gossip_advertise n:7402", "kvorch": "--name shop-orch-0",
 	} {
 		file := filepath.Join(t.TempDir(), "settings.yaml")
 		must(0, os.WriteFile(file, []byte(files[program+".yaml"]), 0o600))
-		if out, err := exec.Command("../../../../bin/deploy/"+program, strings.Fields("config print --insecure --config "+file+" "+flags)...).CombinedOutput(); err != nil {
+		cmd := exec.Command("../../../../bin/deploy/"+program, strings.Fields("config print --insecure --config "+file+" "+flags)...)
+		cmd.Env = []string{strings.ToUpper(program) + "_GOSSIP_KEY=" + strings.Repeat("A", 32)}
+		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("%s, which make test-deploy builds: %v: %s", program, err, out)
 		}
 	}

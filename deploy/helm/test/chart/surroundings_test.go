@@ -90,6 +90,20 @@ func TestZones(t *testing.T) {
 	}
 }
 
+func TestNodesShareNoMachineUnlessAllowed(t *testing.T) {
+	for given, want := range map[string]bool{
+		"{}": true, "onePerMachine: false": false,
+		"{insecure: true, tls: {enabled: false}}": false, "{insecure: true, tls: {enabled: false}, onePerMachine: true}": true,
+	} {
+		for name, set := range sets(t, given, "") {
+			required := set.Spec.Template.Spec.Affinity.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution
+			if (len(required) > 0) != want {
+				t.Errorf("%s: %s requires %v", given, name, required)
+			}
+		}
+	}
+}
+
 // helm template may take an old cluster for a new one, which then tells no Pod its zone.
 func TestNodeRefusesAnUnknownZone(t *testing.T) {
 	c := sets(t, "nodes: {replicas: 6, zones: 3}", "")["shop-node"].Spec.Template.Spec.Containers[0]

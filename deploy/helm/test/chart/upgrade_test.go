@@ -65,27 +65,35 @@ func TestUpgradeFromRelease(t *testing.T) {
 	}
 }
 
+// upgradeSteps has the values that the changelog tells some installations to add, and words of the refusal without them.
+var upgradeSteps = map[string]struct{ values, refusal string }{
+	"trial":      {"insecure: true", "--set insecure=true"},
+	"everything": {"monitoring: {tokenSecret: shop-prometheus}", "set monitoring.tokenSecret"},
+}
+
 func upgradeFrom(t *testing.T, dir string) {
 	released := dir + "/kvasir"
 	for _, name := range []string{"trial", "secure", "everything"} {
 		given := func() values { return parse(read(dir + "/test/chart/testdata/" + name + ".yaml")) }
 		before, _, err := renderChart(released, released, given(), "")
-		if name == "trial" {
+		if step, needed := upgradeSteps[name]; needed {
 			// Helm changes nothing if the chart cannot be rendered, so no Pod stops.
 			for _, defaultsOf := range []string{released, chart} {
-				if _, _, err := renderChart(chart, defaultsOf, given(), ""); err == nil || !strings.Contains(err.Error(), "--set insecure=true") {
-					t.Errorf("an upgrade without TLS, with the defaults of %s: %v", defaultsOf, err)
+				if _, _, err := renderChart(chart, defaultsOf, given(), ""); err == nil || !strings.Contains(err.Error(), step.refusal) {
+					t.Errorf("%s: an upgrade without its step, with the defaults of %s: %v", name, defaultsOf, err)
 				}
 			}
 			asReleased := given
-			given = func() values { return overlay(asReleased(), values{"insecure": true}) }
+			given = func() values { return overlay(asReleased(), parse(step.values)) }
 		}
 		reused, _, failure := renderChart(chart, released, given(), "")
 		after, _, _ := render(given(), "")
 		if err != nil || failure != nil {
 			t.Fatal(name, err, failure)
 		}
-		if reused != after {
+		// The release's default of onePerMachine is reused like a value that was given.
+		expected, _, _ := render(overlay(values{"onePerMachine": false}, given()), "")
+		if reused != expected {
 			t.Errorf("%s: --reuse-values gives other objects than the defaults of values.yaml:\n%s", name, reused)
 		}
 		if problems := validateUpdate(t, before, after); len(problems) > 0 {
