@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 type dashboard struct {

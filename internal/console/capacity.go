@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/console/display"
-	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/present/view"
 )
 
 var capacityPage = &page{

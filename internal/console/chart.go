@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 // point is a value at a time, in milliseconds.

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // rig is a cluster of real processes, started as people start it.

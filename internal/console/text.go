@@ -8,8 +8,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 // keyText writes a key for pages, forms and addresses: unchanged if people can see and type all of it, else as a quoted string.

@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 const checkpointKey = database.Checkpoint

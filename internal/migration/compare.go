@@ -12,9 +12,9 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // expirySlack is by how much two expiries may differ, since they are read as times to live.

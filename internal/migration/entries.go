@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/hyperloglog"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // entry is what a key has in a store.

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // noteFieldExpiries sets lacks of the hashes of a Redis whose fields expire, as they can since Redis 7.4 and Valkey 9.

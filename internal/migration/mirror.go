@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // mirror makes one store equal to another by copying whole keys. That may be repeated, so it needs no checkpoint. It is the way to a Redis,

@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // The follower repeats GEOSEARCHSTORE with STOREDIST, and the last digit of a distance depends on the library that computes sines. So

@@ -13,8 +13,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // store is a Redis or a namespace. Its keys are those of a namespace: with the prefixes of their databases.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // noteVersions asks the primaries which commands they can be sent.

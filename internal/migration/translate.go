@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // beginAgain is an error after which the follower needs a new snapshot.

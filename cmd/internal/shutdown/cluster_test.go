@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 func must[T any](v T, err error) T {

@@ -7,8 +7,8 @@ import (
 	"iter"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 // This file fits the records of a backup to the namespace or the file that they are restored into.

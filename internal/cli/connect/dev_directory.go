@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/present/view"
 )
 
 // IsEmpty reports whether a namespace is known to have no records.

@@ -17,10 +17,10 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/console/display"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // containerStop is how long a process may take to stop: docker stop kills it after 10 s.

@@ -11,8 +11,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/dev"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // container runs what a container does, until stop is called, which returns what it said and its error.

@@ -20,12 +20,12 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/fakedaemon"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // Called by another name, the test binary is that program.

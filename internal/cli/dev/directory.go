@@ -2,7 +2,7 @@ package dev
 
 import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // saveContext creates or updates the context of a development cluster, and returns its name. With use, or if

@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/kvasirdb/kvasir/internal/cli/playground"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // addPlayground gives a new cluster its playground, and reports whether the cluster has one. The cluster works without it, so a

@@ -12,8 +12,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/links"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // The second cluster of --link has the directory and the context of the first one with a suffix, and higher ports.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // rowsOf yields the rows of a collection. rec has their key and expiry.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/migration"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 func Compare(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // redisKeyspace maps the keys of a Redis, or of its snapshot, to those of a namespace.

@@ -16,9 +16,9 @@ import (
 	"github.com/gomodule/redigo/redis"
 
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/console/display"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/migration"
+	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // redisKeys is how many keys are asked for at once.

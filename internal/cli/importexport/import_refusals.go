@@ -9,7 +9,7 @@ import (
 	"unicode"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 // refusals reports refused rows. For people, it summarizes rows with the same cause after the first few; programs

@@ -13,9 +13,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/input"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/console/display"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // snapshotSource is an RDB file. Its lines are its rows, as an export would have them.

@@ -14,11 +14,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/console/display"
-	"github.com/kvasirdb/kvasir/internal/console/view"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
+	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/present/view"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 func Get(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {

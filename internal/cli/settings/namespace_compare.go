@@ -13,7 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // expirySlack is by how much the expiry of an imported record may differ from that of its source. A record that expires within that time

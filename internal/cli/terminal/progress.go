@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 // Progress shows the progress of a long command on stderr. While it runs only its goroutine writes there, so that

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/gateway/redis/dump"
 	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 // numbered returns n words, from a format with one number.

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"

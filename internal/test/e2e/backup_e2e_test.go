@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // vaulted are records of mixed sizes. Each value names its key and how often that was written.

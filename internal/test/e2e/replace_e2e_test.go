@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // The data directory of a node is deleted under load and the node started again: no

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/control/devcluster"
 	"github.com/kvasirdb/kvasir/internal/test/harness/await"
+	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 )
 
 // kvctl dev --secure makes a cluster in which the user admin may do everything, and others what they were granted. It

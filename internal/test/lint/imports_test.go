@@ -26,17 +26,18 @@ var mayImport = map[string][]string{
 	"client":    {"core", "transport"},
 	"backup":    {"core", "sys", "client"},
 	"gateway":   {"core", "redis", "transport", "client"},
-	"migration": {"core", "sys", "redis", "client", "gateway"},
+	"migration": {"core", "sys", "redis", "client", "tools"},
 	"control":   {"core", "sys", "transport"},
 	"node":      {"core", "sys", "transport", "client", "backup", "redis", "gateway"},
-	"console":   {"core", "transport", "client"},
-	"cli":       {"core", "sys", "transport", "client", "backup", "bulk", "console", "migration"},
+	"tools":     {"core", "sys", "transport", "client"},
+	"present":   {"core", "transport", "client"},
+	"console":   {"core", "transport", "client", "tools", "present"},
+	"cli":       {"core", "sys", "transport", "client", "backup", "bulk", "tools", "present", "console", "migration"},
 }
 
-// shared are the exceptions: packages that console and cli may import although their folders are closed to them. Both show the
-// orchestrators' state, plan changes of the ring, print the JSON of the HTTP port, and read collections;
-// kvctl dev starts processes as kvorch does.
-var shared = []string{"control/clusterstate", "control/placement", "control/devcluster", "gateway/jsondoc", "gateway/redis/dump", "redis/database", "redis/rdb"}
+// shared are the exceptions: packages that present, console and cli may import although their folders are closed to them. They show the
+// orchestrators' state, plan changes of the ring, print the JSON of the HTTP port, and read the keys and files of Redis.
+var shared = []string{"control/clusterstate", "control/placement", "gateway/jsondoc", "redis/database", "redis/rdb"}
 
 // layers has the order within the two largest folders, from the bottom up. A package imports lower layers only, so one protocol does
 // not use another, and neither does one group of commands. The package of the folder itself is above all of them.
@@ -127,7 +128,7 @@ func TestImportsPointDownward(t *testing.T) {
 			case to == "test":
 				t.Errorf("%s imports %s, which is for tests only", p.ImportPath, imp)
 			case from == "" || slices.Contains(mayImport[from], to):
-			case (from == "cli" || from == "console") && slices.Contains(shared, short(imp)):
+			case slices.Contains([]string{"present", "console", "cli"}, from) && slices.Contains(shared, short(imp)):
 			default:
 				t.Errorf("%s imports %s: %s may import only %v", p.ImportPath, imp, from, mayImport[from])
 			}

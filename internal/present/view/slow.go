@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )

@@ -3,9 +3,9 @@ package view
 import (
 	"fmt"
 
-	"github.com/kvasirdb/kvasir/internal/console/display"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 // assessReplicas finds the namespaces with an automatic N that have fewer replicas than the nodes allow.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/console/display"
+	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
