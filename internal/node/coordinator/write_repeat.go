@@ -214,11 +214,15 @@ func (p *batchPart) encodeRepeats() (entries []*replicav1.Entry, _ error) {
 // changed since the first try.
 func (w *writeRequest) repeatedChange(old record.Record) (_ record.Record, ok bool, _ error) {
 	since := hlc.Timestamp(w.GetSince())
-	if !w.GetAgain() || old.Version.Latest() <= since {
+	// The time of a change has whole milliseconds, so that of the first try may be below since.
+	mayBeOwn := old.Version.Time <= since && old.Version.Changed >= since.Millis()
+	switch {
+	case !w.GetAgain():
 		return record.Record{}, false, nil
-	}
-	if old.Version.Time > since || old.ExpiresAt != expiresAt(old.Version.Changed, w.ttlMillis, w.moment, w.ns) {
+	case mayBeOwn && old.ExpiresAt == expiresAt(old.Version.Changed, w.ttlMillis, w.moment, w.ns):
+		return old, len(w.write.attempts) == 0, nil
+	case old.Version.Latest() > since:
 		return record.Record{}, false, errChanged()
 	}
-	return old, len(w.write.attempts) == 0, nil
+	return record.Record{}, false, nil
 }

@@ -77,6 +77,21 @@ func TestARepeatKeepsTheVersionOfItsFirstTry(t *testing.T) {
 	})
 }
 
+func TestARepeatFindsAChangeOfTheSameMillisecond(t *testing.T) {
+	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		call := repeatedCalls["new TTL"]
+		since := c.nodes[0].mustPut("k", "v", "all").GetVersion().GetTimestamp()
+		first, err := call(c.nodes[0], since, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if second, err := call(c.nodes[1], since, true); err != nil || second.String() != first.String() {
+			t.Errorf("the first try has %v, the repeat %v: %v", first, second, err)
+		}
+	})
+}
+
 func TestARepeatLeavesALaterWrite(t *testing.T) {
 	withEachRepeatedCall(t, nil, func(t *testing.T, c *cluster, call func(*node, bool) (*kvv1.Version, error)) {
 		if _, err := call(c.nodes[0], false); err != nil {
