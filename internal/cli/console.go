@@ -88,7 +88,7 @@ func configOf(ctx context.Context, cluster *connect.Connection) (console.Config,
 		return console.Config{}, err
 	}
 	transport, err := cluster.Transport(at)
-	me, _ := adminv1.NewAccessServiceClient(cluster).WhoAmI(ctx, &adminv1.WhoAmIRequest{}) // older versions know no users
+	me, _ := adminv1.NewAccessServiceClient(cluster).WhoAmI(ctx, &adminv1.WhoAmIRequest{}) // the console also starts while the cluster does not answer
 	return console.Config{
 		Name: "kvctl", Endpoints: at.Endpoints, Transport: transport,
 		OpenClient: func(ctx context.Context) (*client.Client, error) {

@@ -8,13 +8,11 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/present/view"
-	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -35,11 +33,7 @@ of those.`,
   kvctl slow -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			t, nodes, err := connect.AskEach(cmd.Context(), term, cluster, nil, func(ctx context.Context, cc *grpc.ClientConn) (*adminv1.GetSlowRequestsResponse, error) {
-				log, err := adminv1.NewUsageServiceClient(cc).GetSlowRequests(ctx, &adminv1.GetSlowRequestsRequest{Namespace: namespace})
-				if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
-					err = kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "it runs an older version of Kvasir, which keeps no slow requests: upgrade it")
-				}
-				return log, err
+				return adminv1.NewUsageServiceClient(cc).GetSlowRequests(ctx, &adminv1.GetSlowRequestsRequest{Namespace: namespace})
 			})
 			if err == nil && namespace != "" {
 				_, err = connect.NamespaceOf(t, namespace)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
@@ -123,9 +122,6 @@ func takeSample(ctx context.Context, cluster *connect.Connection) (*topSample, e
 		a.hot, err = adminv1.NewStatusServiceClient(cc).GetHotKeys(ctx, &adminv1.GetHotKeysRequest{Limit: 256})
 		if err == nil {
 			a.use, err = adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{})
-		}
-		if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
-			err = nil // an older version reports no hot keys, or no namespaces
 		}
 		return a, err
 	}

@@ -2,7 +2,6 @@ package console
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -27,9 +26,6 @@ type loadHistory struct {
 func askLoad(ctx context.Context, control adminv1.ControlServiceClient) (loadHistory, error) {
 	h := loadHistory{span: spanStep}
 	resp, err := control.GetCapacity(ctx, &adminv1.GetCapacityRequest{LoadHistory: true})
-	if err == nil && resp.GetLoadHistory() == nil {
-		err = errors.New("the orchestrators' leader is of an older version, which takes no samples")
-	}
 	if h.samples = resp.GetLoadHistory().GetSamples(); len(h.samples) > 0 {
 		h.span = min(time.Hour, (time.Duration(h.samples[0].GetAgeMs())*time.Millisecond).Truncate(spanStep)+spanStep)
 	}

@@ -22,9 +22,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli"
@@ -34,7 +31,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
-	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -436,19 +432,6 @@ func TestNamespaces(t *testing.T) {
 		s.Crash("node3", sim.Kill)
 		time.Sleep(10 * time.Second)
 		shows(t, s.get("namespaces"), "may be too small, because 1 of 3 nodes did not answer: node3")
-	})
-}
-
-func TestNodesOfAnOlderVersion(t *testing.T) {
-	slow.Test(t)
-	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
-		clitest.Alter(s.Cluster, func(*kvv1.ListWatchesResponse) error { return status.Error(codes.Unimplemented, "unknown service") })
-		clitest.Alter(s.Cluster, func(*adminv1.GetHotKeysResponse) error { return status.Error(codes.Unimplemented, "unknown method") })
-		clitest.Alter(s.Cluster, func(r *adminv1.GetCapacityResponse) error { r.LoadHistory = nil; return nil })
-		s.AlterStatus(func(st *adminv1.NodeStatus) { st.Level, st.Access, st.SupportsConditional = 0, nil, false })
-		s.sameAsHealth("every key can be read and written")
-		hides(t, s.get("namespaces"), "not known", "did not answer")
-		shows(t, s.get("capacity"), "The last hour is not known", "older version")
 	})
 }
 

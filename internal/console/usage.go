@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
@@ -54,11 +52,6 @@ func (s *session) askUsage(ctx context.Context) (*usage, error) {
 			u.silent = append(u.silent, nodes[i].Name)
 			return
 		}
-		for _, v := range of.use.GetVnodes() {
-			if of.requests == nil { // an older version counts only records
-				v.Keys = v.GetRecords()
-			}
-		}
 		uses = append(uses, of.use)
 		for _, w := range of.watches.GetWatches() {
 			u.watches[cmp.Or(w.GetRequest().GetNamespace(), topology.DefaultNamespace)]++
@@ -78,22 +71,18 @@ type nodeUsage struct {
 }
 
 func (u *nodeUsage) ask(ctx context.Context, cc *grpc.ClientConn) (err error) {
-	// A node of an older version serves no watches, or counts no hot keys or namespaces.
-	failed := func(err error) bool { return err != nil && status.Code(err) != codes.Unimplemented }
 	node := adminv1.NewStatusServiceClient(cc)
 	if u.use, err = node.GetNodeUse(ctx, &adminv1.GetNodeUseRequest{}); err != nil {
 		return err
 	}
-	if u.hotKeys, err = node.GetHotKeys(ctx, &adminv1.GetHotKeysRequest{}); failed(err) {
+	if u.hotKeys, err = node.GetHotKeys(ctx, &adminv1.GetHotKeysRequest{}); err != nil {
 		return err
 	}
-	if u.requests, err = adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{}); failed(err) {
+	if u.requests, err = adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{}); err != nil {
 		return err
 	}
-	if u.watches, err = kvv1.NewFeedServiceClient(cc).ListWatches(ctx, &kvv1.ListWatchesRequest{}); failed(err) {
-		return err
-	}
-	return nil
+	u.watches, err = kvv1.NewFeedServiceClient(cc).ListWatches(ctx, &kvv1.ListWatchesRequest{})
+	return err
 }
 
 // slowFor is how far the page Now looks back for slow requests.

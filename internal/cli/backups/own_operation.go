@@ -67,9 +67,9 @@ func (o *ownOperation) run() {
 			state = clusterstate.Paused
 		}
 		wanted, err := o.report(o.ctx, state)
-		switch code := kverror.AsError(err); {
-		case err != nil && (code.Code == codes.Unimplemented || code.Code == codes.PermissionDenied):
-			return // an older cluster, or a user who may not operate it
+		switch {
+		case err != nil && kverror.AsError(err).Code == codes.PermissionDenied:
+			return // the user may not operate the cluster
 		case err == nil:
 			o.follow(wanted)
 		}

@@ -6,14 +6,12 @@ import (
 	"io"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/present/view"
-	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -39,7 +37,7 @@ CONFLICTS counts the writes that have lost against a concurrent write in either 
 				return err
 			}
 			statuses, _, err := own.statuses(cmd.Context())
-			if err != nil && (len(own.t.Links) > 0 || kverror.AsError(err).Code != codes.Unimplemented) {
+			if err != nil {
 				return err
 			}
 			return printLinks(term, own.t.Links, statuses)

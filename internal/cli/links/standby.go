@@ -47,9 +47,6 @@ func standbyCommand(cmd *cobra.Command, cluster *connect.Connection, do func(_ c
 
 func (s *side) standby(ctx context.Context, namespace string) (*adminv1.GetStandbyResponse, error) {
 	r, err := s.Leader().GetStandby(ctx, &adminv1.GetStandbyRequest{Namespace: namespace})
-	if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
-		err = kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "it runs an older version of Kvasir, which has no standbys: upgrade all of its processes first")
-	}
 	return r, s.named(err)
 }
 

@@ -327,9 +327,6 @@ func (r *roll) processes(ctx context.Context, v *rollView) ([]*rolled, error) {
 	for i, p := range picked {
 		p.Answered = asked[i]
 		if e := kverror.AsError(p.Err); e != nil {
-			if e.Code == codes.Unimplemented {
-				return nil, terminal.Reworded(e, "nothing was restarted: the version of %s cannot restart itself; restart it in another way", p.Name)
-			}
 			return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "nothing was restarted: %s: %s", p.Name, e.Message)
 		}
 		p.doc = rollDoc{Name: p.Name, Role: p.role, UptimeMs: p.Answer.GetUptimeMs(), Software: p.Answer.GetSoftware()}

@@ -19,10 +19,10 @@ func TestRing(t *testing.T) {
 	clitest.Simulate(t, sim.Config{Nodes: 4}, testRing)
 }
 
-// silent makes nodes say that they have no GetNodeUse, as older versions do.
+// silent makes GetNodeUse fail on all nodes.
 func silent(f *clitest.Cluster) {
 	clitest.Alter(f, func(*adminv1.GetNodeUseResponse) error {
-		return kverror.Errorf(codes.Unimplemented, "UNIMPLEMENTED", "unknown method GetNodeUse")
+		return kverror.Errorf(codes.Internal, kverror.ReasonInternal, "the store cannot be read")
 	})
 }
 
@@ -61,7 +61,7 @@ func testRing(t *testing.T, f *clitest.Cluster) {
 	f.Unaltered()
 	silent(f)
 	r := f.Run("ring", "distribution").Want(t, 0)
-	if !strings.Contains(r.Stdout, "-  ████") || !strings.Contains(r.Stderr, "node3 does not report what it holds: unknown method") {
+	if !strings.Contains(r.Stdout, "-  ████") || !strings.Contains(r.Stderr, "node3 does not report what it holds: the store cannot be read") {
 		t.Errorf("of nodes that say nothing: %s%s", r.Stdout, r.Stderr)
 	}
 	f.Unaltered()

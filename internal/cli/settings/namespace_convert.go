@@ -145,9 +145,7 @@ func (c *conversion) ask(ctx context.Context) (err error) {
 		r.Partition = "none"
 	}
 	resp, err := c.cluster.Leader().ConvertNamespace(ctx, r)
-	if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "the cluster runs an older version of Kvasir, which cannot convert namespaces: upgrade all of its processes first")
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 	wanted, err := topology.NamespaceFromProto(resp.GetNamespace())

@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/events"
@@ -66,7 +65,7 @@ func sizesOf(ctx context.Context, cluster *connect.Connection, t *topology.Topol
 			return held{}, err
 		}
 		counts, err := adminv1.NewUsageServiceClient(cc).GetNamespaceUse(ctx, &adminv1.GetNamespaceUseRequest{})
-		if err != nil && kverror.AsError(err).Code != codes.Unimplemented { // an older version has only the estimate
+		if err != nil {
 			return held{}, err
 		}
 		return held{use, counts.GetNamespaces()}, nil

@@ -20,12 +20,6 @@ func TestNamespaces(t *testing.T) {
 
 func TestSizesThatAreMissingAreNamed(t *testing.T) {
 	clitest.Simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, f *clitest.Cluster) {
-		clitest.Alter(f, func(*adminv1.GetNamespaceUseResponse) error {
-			return status.Error(codes.Unimplemented, "an older version")
-		})
-		if r := f.Run("namespace", "ls").Want(t, 0, "SIZE"); r.Stderr != "" {
-			t.Errorf("nodes that have only estimates cause %q", r.Stderr)
-		}
 		clitest.Alter(f, func(*adminv1.GetNamespaceUseResponse) error { return status.Error(codes.Unavailable, "it is busy") })
 		if r := f.Run("namespace", "ls").Want(t, 0, "default", "the sizes are not available: node1: it is busy"); strings.Contains(r.Stdout, "SIZE") {
 			t.Errorf("an estimate stands for the counted size:\n%s", r.Stdout)

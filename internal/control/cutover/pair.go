@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
@@ -62,8 +61,6 @@ func (j *job) pollOver(ctx context.Context, conn *grpc.ClientConn) error {
 		r, err := adminv1.NewControlServiceClient(conn).GetStandby(short, &adminv1.GetStandbyRequest{Namespace: j.name})
 		cancel()
 		switch {
-		case err != nil && kverror.AsError(err).Code == codes.Unimplemented:
-			return errors.New("it runs a version without standbys: upgrade it")
 		case err != nil:
 			return err
 		case r.GetPair().GetId() != j.pair:

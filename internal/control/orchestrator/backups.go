@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
@@ -145,7 +144,6 @@ func (b *backups) make(ctx context.Context, t *topology.Topology) {
 	}
 	if unread == nil && err == nil {
 		b.mu.runFailure = ""
-		s.CleanupFailure = s.Progress.GetCleanupFailure() // of a node of an earlier version: it has deleted old backups itself
 	}
 	s.Node, s.Progress = "", nil
 	switch {
@@ -181,8 +179,7 @@ func (b *backups) unread(t *topology.Topology) *adminv1.BackupStatus {
 	return s
 }
 
-// haveRead has another node read a backup back. The node that made it does so itself if there is no other one, or if the others have
-// earlier versions, which cannot.
+// haveRead has another node read a backup back. The node that made it does so itself if there is no other one.
 func (b *backups) haveRead(ctx context.Context, t *topology.Topology, unread *adminv1.BackupStatus) error {
 	var maker *topology.Node
 	var others []*topology.Node
@@ -212,9 +209,6 @@ func (b *backups) haveRead(ctx context.Context, t *topology.Topology, unread *ad
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		if kverror.AsError(err).Code == codes.Unimplemented {
-			continue
-		}
 		b.o.cfg.Logger.Warn("a node cannot read the newest backup", "node", n.Name, "target", unread.GetTarget(), "err", err)
 		if failures = append(failures, fmt.Errorf("%s: %s", n.Name, kverror.AsError(err).Message)); len(failures) == maxReaders {
 			break
@@ -226,14 +220,7 @@ func (b *backups) haveRead(ctx context.Context, t *topology.Topology, unread *ad
 	if maker == nil {
 		return fmt.Errorf("%s has made the newest backup and left the cluster, and no other node can read it back", unread.GetUnreadNode())
 	}
-	err := b.askToRead(ctx, t, maker, unread, maker.Name)
-	if err != nil && kverror.AsError(err).Code == codes.Unimplemented { // all nodes have earlier versions
-		if unread.GetUnreadMs() != 0 {
-			b.count(unread, maker.Name)
-		}
-		return nil
-	}
-	if err != nil {
+	if err := b.askToRead(ctx, t, maker, unread, maker.Name); err != nil {
 		return fmt.Errorf("on %s, which has made the newest backup: %s", maker.Name, kverror.AsError(err).Message)
 	}
 	return nil

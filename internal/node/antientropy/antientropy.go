@@ -48,8 +48,6 @@ const (
 	leastStep = 20 * time.Millisecond
 	// idleShare is how often in a cycle a node with nothing to compare checks for new places.
 	idleShare = 12
-	// listedFor is for how many cycles a list of all places is used; see Run.
-	listedFor = 5
 )
 
 // Repairer compares the vnodes that this node leads with their other replicas, in repair rounds.
@@ -152,15 +150,13 @@ func (r *Repairer) Wake() {
 // Run compares until ctx ends.
 func (r *Repairer) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
-		began := time.Now()
-		places, all := r.ledPlaces(ctx)
+		places := r.ledPlaces(ctx)
 		step := max(leastStep, r.cfg.Cycle/time.Duration(max(1, len(places))))
 		r.begin(places)
 		ended := len(places) > 0 || r.wait(ctx, r.cfg.Cycle/idleShare)
 		for _, p := range places {
-			// While a node runs older software, all places are listed. They may be so many that the round would go on
-			// for hours after that node was upgraded.
-			if ended = r.wait(ctx, step) && !(all && time.Since(began) > listedFor*r.cfg.Cycle); !ended {
+			ended = r.wait(ctx, step)
+			if !ended {
 				break
 			}
 			before := r.cfg.Store.Trees.TimeSpent()
@@ -218,11 +214,11 @@ func (r *Repairer) wait(ctx context.Context, step time.Duration) bool {
 }
 
 // ledPlaces returns the places that this node has to compare, those that waited longest first. Only places in which a replica
-// has records are among them, unless all is set: then a node could not say which these are. A namespace that is being filled is left out
-// until it serves: its trees would be outdated at once, and reading it again and again slows the clients of its source down.
-func (r *Repairer) ledPlaces(ctx context.Context) (out []storage.Place, all bool) {
+// has records are among them. A namespace that is being filled is left out until it serves: its trees would be outdated at once,
+// and reading it again and again slows the clients of its source down.
+func (r *Repairer) ledPlaces(ctx context.Context) []storage.Place {
 	t := r.cfg.Fence.Topology()
-	out, all = r.finder.used(ctx, t, func(ns *topology.Namespace, vnode uint32) bool {
+	out := r.finder.used(ctx, t, func(ns *topology.Namespace, vnode uint32) bool {
 		return ns.Replaces == 0 && r.leader(t, vnode, ns) == r.cfg.Self
 	})
 	r.mu.Lock()
@@ -234,7 +230,7 @@ func (r *Repairer) ledPlaces(ctx context.Context) (out []storage.Place, all bool
 		return time.Time{}
 	}
 	slices.SortStableFunc(out, func(a, b storage.Place) int { return at(a).Compare(at(b)) })
-	return out, all
+	return out
 }
 
 // filledTargets returns the write targets of a vnode, without newcomers that are still being filled. Repair would fill those too, but

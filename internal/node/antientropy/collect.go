@@ -203,7 +203,7 @@ func (c *Collector) used(ctx context.Context, t *topology.Topology) []storage.Pl
 	leads := func(ns *topology.Namespace, vnode uint32) bool { return c.leads(t, ns, vnode) }
 	if time.Since(c.asked) >= recheckInterval {
 		c.asked = time.Now()
-		c.held, _ = c.finder.used(ctx, t, leads)
+		c.held = c.finder.used(ctx, t, leads)
 		return c.held
 	}
 	return union(append(pick(c.held, t, leads), c.finder.own(t, leads)...))

@@ -23,17 +23,13 @@ type placeFinder struct {
 
 type wanted func(ns *topology.Namespace, vnode uint32) bool
 
-// used returns, in order, the wanted places in which this node or a node that shares vnodes with it has records. If a
-// node runs older software that does not know the question, used returns all wanted places, and sets all.
-func (q placeFinder) used(ctx context.Context, t *topology.Topology, want wanted) (out []storage.Place, all bool) {
-	out = q.own(t, want)
+// used returns, in order, the wanted places in which this node or a node that shares vnodes with it has records.
+func (q placeFinder) used(ctx context.Context, t *topology.Topology, want wanted) []storage.Place {
+	out := q.own(t, want)
 	for _, h := range q.others(ctx, t) {
-		if h.Unknown {
-			return everywhere(t, want), true
-		}
 		out = append(out, pick(h.Places, t, want)...)
 	}
-	return union(out), false
+	return union(out)
 }
 
 // own returns the wanted places in which this node has records.
@@ -74,18 +70,6 @@ func pick(places []storage.Place, t *topology.Topology, want wanted) (out []stor
 	for _, p := range places {
 		if ns := t.NamespaceByID(p.Namespace); ns != nil && int(p.Vnode) < len(t.Ring) && want(ns, p.Vnode) {
 			out = append(out, p)
-		}
-	}
-	return out
-}
-
-// everywhere returns all wanted places.
-func everywhere(t *topology.Topology, want wanted) (out []storage.Place) {
-	for i := range t.Namespaces {
-		for v := range uint32(len(t.Ring)) {
-			if ns := &t.Namespaces[i]; want(ns, v) {
-				out = append(out, storage.Place{Namespace: ns.ID, Vnode: v})
-			}
 		}
 	}
 	return out

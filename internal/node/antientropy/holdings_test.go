@@ -60,20 +60,6 @@ func TestEmptyNamespacesCostNothing(t *testing.T) {
 	})
 }
 
-// A node with older software does not know the question, and may have records anywhere.
-func TestOldNodesAreComparedEverywhere(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, memory, stable(1, 2))
-		defer g.close()
-		g.old[2] = true
-		g.members[1].plant(numbered(10))
-		g.run(61 * time.Second)
-		if n := len(g.members[0].records()); n != 10 {
-			t.Errorf("%d of 10 records came from an old node", n)
-		}
-	})
-}
-
 // A quarantine covers everything between two keys. Empty places in it are not joined one by one.
 func TestEmptyNamespacesAreRefilledAtOnce(t *testing.T) {
 	g := newGroup(t, memory, stable(1, 2, 3), stable(2, 3, 1))

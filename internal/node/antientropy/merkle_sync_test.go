@@ -37,7 +37,6 @@ type group struct {
 	calls    sync.WaitGroup
 	mu       sync.Mutex
 	down     map[uint64]bool
-	old      map[uint64]bool // those that do not know what Held asks
 	traffic  traffic
 	asked    func() // is called when a repairer asks who lives, if it is set
 	settled  []string
@@ -66,7 +65,7 @@ var place = storage.Place{Namespace: 1}
 // system and directory of each.
 func newGroup(t testing.TB, open func(id uint64) (vfs.FS, string), vnodes ...[]*topologyv1.Slot) *group {
 	t.Helper()
-	g := &group{t: t, down: map[uint64]bool{}, old: map[uint64]bool{}}
+	g := &group{t: t, down: map[uint64]bool{}}
 	pb := &topologyv1.Topology{ClusterId: "c", Epoch: 5, Vnodes: uint32(len(vnodes)), Settings: topology.DefaultSettings().Proto()}
 	nodes := uint64(0)
 	for _, slots := range vnodes {
@@ -187,9 +186,6 @@ func (m *member) Go(id uint64, call *replicav1.Call, _ time.Time, done func(*rep
 		return errors.New("is cut off")
 	}
 	g := m.g
-	if call.GetHeld() != nil && g.old[id] {
-		call.Operation = nil // as it arrives there
-	}
 	g.calls.Go(func() {
 		handle(g.members[id-1].rep, call, func(reply *replicav1.Reply) {
 			g.mu.Lock()

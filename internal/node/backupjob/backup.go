@@ -63,7 +63,6 @@ func (s *Service) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[a
 	if err != nil {
 		return backupFailed(err)
 	}
-	b.selfVerify = !r.GetReadBack()
 	var owed []string
 	if last != nil {
 		if err := stream.Send(b.response()); err != nil {
@@ -95,9 +94,7 @@ func (s *Service) Run(r *adminv1.RunRequest, stream grpc.ServerStreamingServer[a
 		case r := <-made:
 			if !r.began.IsZero() {
 				b.newest, b.readByOther = r.began, false
-				last := b.response()
-				last.CleanupFailure = b.pruneFailure
-				err = stream.Send(last)
+				err = stream.Send(b.response())
 			}
 			if r.err != nil {
 				return backupFailed(r.err)
@@ -143,12 +140,12 @@ func (s *Service) ReadBack(r *adminv1.ReadBackRequest, stream grpc.ServerStreami
 	if err := stream.Send(&adminv1.ReadBackResponse{}); err != nil {
 		return err
 	}
-	b.prune(ctx)
+	cleanupFailure := b.prune(ctx)
 	// The note tells later leaders. It comes last because a full disk may have no space for it before.
 	if err := b.repository.NoteReader(ctx, m.ID, s.Config.Name); err != nil {
 		return backupFailed(err)
 	}
-	return stream.Send(&adminv1.ReadBackResponse{CleanupFailure: b.pruneFailure})
+	return stream.Send(&adminv1.ReadBackResponse{CleanupFailure: cleanupFailure})
 }
 
 // backupFailed returns the error for the leader, which adds the name of the node.
@@ -168,10 +165,6 @@ type scheduledBackup struct {
 	total  int64
 	// readByOther is set if another node has read the newest backup back.
 	readByOther bool
-	// selfVerify is set if the leader has an earlier version, and has no other node read the backup back.
-	selfVerify bool
-	// pruneFailure is why old backups were not deleted, or "". It is set before make returns.
-	pruneFailure string
 }
 
 // metaBackups begins the names under which a node notes that it has seen backups in a target.
@@ -273,12 +266,6 @@ func (b *scheduledBackup) make(ctx context.Context, owed []string) (began time.T
 		return began, err
 	}
 	b.cfg.Logger.Info("made a backup", "backup", m.ID, "target", b.schedule.Target, "sent", m.Sent)
-	if b.selfVerify {
-		if err := b.repository.ReadBack(ctx, m); err != nil {
-			return began, err
-		}
-		b.prune(ctx)
-	}
 	if lacks := m.Shortfalls(); len(lacks) > 0 {
 		return m.Began, errors.New(strings.Join(lacks, "; "))
 	}
@@ -304,18 +291,21 @@ func (b *scheduledBackup) makeOf(ctx context.Context, c *client.Client, names []
 	return m, failures
 }
 
-// prune deletes the backups that the schedule no longer keeps. It must follow a backup that was read back.
-func (b *scheduledBackup) prune(ctx context.Context) {
+// prune deletes the backups that the schedule no longer keeps, and returns why that has failed, or "". It must follow a backup that was
+// read back.
+func (b *scheduledBackup) prune(ctx context.Context) (failure string) {
 	if b.schedule.Keep == 0 {
-		return
+		return ""
 	}
-	if err := b.repository.Prune(ctx, b.schedule.Keep, b.schedule.KeepFor, time.Now()); err != nil {
-		b.cfg.Logger.Warn("cannot delete old backups", "target", b.schedule.Target, "err", err)
-		b.pruneFailure = err.Error()
-		if errors.Is(err, backup.ErrDamaged) {
-			b.pruneFailure += fmt.Sprintf("\nTo delete a damaged backup, run kvctl backup delete %s BACKUP", b.schedule.Target)
-		}
+	err := b.repository.Prune(ctx, b.schedule.Keep, b.schedule.KeepFor, time.Now())
+	if err == nil {
+		return ""
 	}
+	b.cfg.Logger.Warn("cannot delete old backups", "target", b.schedule.Target, "err", err)
+	if errors.Is(err, backup.ErrDamaged) {
+		return fmt.Sprintf("%s\nTo delete a damaged backup, run kvctl backup delete %s BACKUP", err, b.schedule.Target)
+	}
+	return err.Error()
 }
 
 func (b *scheduledBackup) response() *adminv1.RunResponse {

@@ -193,7 +193,7 @@ func (p *peer) explain(err error) (problem string, cut bool) {
 	case e.Reason == kverror.ReasonLinked:
 		return fmt.Sprintf("in %s, %s%s", l.Name, e.Message, resetAdvice(l)), false
 	case e.Code == codes.Unimplemented:
-		return l.Name + " runs a version without links: upgrade it", false
+		return fmt.Sprintf("no node answers at the endpoints of %s (%s): put addresses of its nodes into its context, and run kvctl link add again", l.Name, l.Route.Endpoints), false
 	case unanswered(e) && e.Unconnected && !strings.Contains(e.Message, kverror.Silence("")):
 		return fmt.Sprintf("%s does not answer at %s: %s", l.Name, l.Route.Endpoints, e.Message), true
 	case unanswered(e):

@@ -4,11 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
-	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -17,9 +14,6 @@ import (
 type Holdings struct {
 	// Places is in order.
 	Places []storage.Place
-	// Unknown is set if the node runs older software that does not know the question. It may have records
-	// anywhere.
-	Unknown bool
 	// epoch is that of the node's topology at the time.
 	epoch uint64
 	// incomplete is set if the list may be incomplete: the node lost records to bit rot, or its topology changed
@@ -30,7 +24,7 @@ type Holdings struct {
 // Lacked reports whether a node that is a replica of a place certainly had nothing there. Under another topology
 // it may have handed the place over, or not have received it yet.
 func (h *Holdings) Lacked(t *topology.Topology, p storage.Place, ns *topology.Namespace) bool {
-	if h == nil || h.Unknown || h.incomplete || h.epoch > t.Epoch || h.epoch < max(t.Ring[p.Vnode].ChangedEpoch, ns.ChangedEpoch) {
+	if h == nil || h.incomplete || h.epoch > t.Epoch || h.epoch < max(t.Ring[p.Vnode].ChangedEpoch, ns.ChangedEpoch) {
 		return false
 	}
 	_, found := slices.BinarySearchFunc(h.Places, p, storage.Place.Compare)
@@ -45,9 +39,6 @@ func AskHoldings(ctx context.Context, question *replicav1.Held, call func(contex
 		reply, err := call(ctx, &replicav1.Call{Operation: &replicav1.Call_Held{Held: &replicav1.Held{
 			Namespace: next.Namespace, Vnode: next.Vnode, Promised: question.GetPromised(), OneVnode: question.GetOneVnode(),
 		}}})
-		if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
-			return &Holdings{Unknown: true}, nil
-		}
 		if err != nil {
 			return nil, err
 		}

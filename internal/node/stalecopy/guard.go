@@ -16,14 +16,12 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
-	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -300,9 +298,6 @@ func (g *Guard) compare(ctx context.Context, w witnessID, connect func(context.C
 		return nil, err
 	}
 	resp, err := adminv1.NewPositionServiceClient(cc).Compare(ctx, r)
-	if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
-		resp, err = &adminv1.CompareResponse{Confirmed: true}, nil // it is of an older version, which knows nothing of positions
-	}
 	l := g.cfg.Link(w.node)
 	if err != nil || r.Now != nil || l == nil || resp.GetObjection() != "" {
 		return resp, err

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -210,17 +208,11 @@ func (r *run) check(ctx context.Context) error {
 		return fmt.Errorf("hints are left: %s", why)
 	}
 	r.log.say("no hint is left")
-	repaired, err := r.repaired(ctx)
-	if err != nil {
+	if err := r.awaitRepair(ctx); err != nil {
 		return err
 	}
-	// With repair by the cluster itself, reads must not lend a hand.
-	how := client.RepairOff
-	if !repaired {
-		r.log.say("these nodes do not repair by themselves: reads do it")
-		how = client.RepairBlocking
-	}
-	if err := errors.Join(r.readAll(ctx, how), errors.Join(r.accounting.check(ctx), r.bank.check(ctx), r.history.check())); err != nil {
+	// The cluster repairs itself, so reads must not lend a hand.
+	if err := errors.Join(r.readAll(ctx, client.RepairOff), errors.Join(r.accounting.check(ctx), r.bank.check(ctx), r.history.check())); err != nil {
 		return err
 	}
 	r.watchers.check(ctx)
@@ -293,21 +285,18 @@ func (r *run) noHints(ctx context.Context) string {
 	return ""
 }
 
-// repaired waits until every node has been through two rounds of repair that began
-// when there were no hints any more. It returns false when nodes have none.
-func (r *run) repaired(ctx context.Context) (bool, error) {
+// awaitRepair waits until every node has been through two rounds of repair that began
+// when there were no hints any more.
+func (r *run) awaitRepair(ctx context.Context) error {
 	before, mended := map[*machine]uint64{}, uint64(0)
 	for _, m := range r.world.nodes {
 		s, err := m.repair.GetRepairStatus(ctx, &adminv1.GetRepairStatusRequest{})
-		if err != nil && kverror.AsError(err).Code == codes.Unimplemented {
-			return false, nil
-		}
 		if err != nil {
-			return false, err
+			return err
 		}
 		before[m] = s.GetRounds()
 		if _, err := m.repair.StartRepair(ctx, &adminv1.StartRepairRequest{}); err != nil {
-			return false, err
+			return err
 		}
 	}
 	began := time.Now()
@@ -326,8 +315,8 @@ func (r *run) repaired(ctx context.Context) (bool, error) {
 		return ""
 	})
 	if why != "" {
-		return true, fmt.Errorf("repair has not been through: %s", why)
+		return fmt.Errorf("repair has not been through: %s", why)
 	}
 	r.log.say("all nodes have been through two rounds of repair in %.1f s; since they started, repair moved %d records", time.Since(began).Seconds(), mended)
-	return true, nil
+	return nil
 }

@@ -60,6 +60,9 @@ func redisCommands(lines, key string, i int) (all [][]string) {
 	return all
 }
 
+// farExpiry is the same in every run, so that the files in testdata/copies have the values of today's sources.
+var farExpiry = time.Date(2100, time.January, 1, 0, 0, 0, 0, time.UTC)
+
 func (s source) fill(t *testing.T, c *client.Client) {
 	ctx, in := t.Context(), client.Namespace(s.name)
 	must := func(reply any, err error) {
@@ -68,12 +71,12 @@ func (s source) fill(t *testing.T, c *client.Client) {
 			t.Fatalf("%s: %v %.200q", s.name, err, b)
 		}
 	}
-	for suffix, ttl := range map[string]time.Duration{"/lasting": client.Never, "/expiring": 48 * time.Hour} {
+	for suffix, expiry := range map[string]client.CallOption{"/lasting": client.TTL(client.Never), "/expiring": client.ExpiresAt(farExpiry)} {
 		for name, value := range plainValues {
 			if name == "lookalike" && !s.lookalike {
 				continue
 			}
-			must(c.Put(ctx, []byte(name+suffix), []byte(value), in, client.TTL(ttl)))
+			must(c.Put(ctx, []byte(name+suffix), []byte(value), in, expiry))
 		}
 		if !strings.HasPrefix(s.name, "ordinary") {
 			must(c.Increment(ctx, []byte("counter"+suffix), 1, in))
@@ -94,7 +97,7 @@ func (s source) fill(t *testing.T, c *client.Client) {
 					call.Commands = append(call.Commands, redisCommands("xgroup create K workers 0; xreadgroup group workers ann count 1 streams K >", key, 0)...)
 				}
 				must(c.Redis(ctx, call, in))
-				must(c.SetTTL(ctx, call.Key, ttl, in))
+				must(c.SetTTL(ctx, call.Key, client.Never, in, expiry))
 			}
 		}
 	}

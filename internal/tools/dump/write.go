@@ -34,6 +34,11 @@ func (a Addition) Write(ctx context.Context, c *client.Client, namespace string)
 	}
 	for piece := range pieces(a.Members) {
 		commands, _ := a.commands(piece)
+		for i, command := range commands {
+			if command[0] == "xclaim" {
+				commands[i] = append(command, "trimmed") // otherwise XCLAIM skips entries that the stream no longer has
+			}
+		}
 		if a.Replace {
 			commands, a.Replace = slices.Insert(commands, 0, []string{"del", key}), false
 		}
@@ -42,29 +47,11 @@ func (a Addition) Write(ctx context.Context, c *client.Client, namespace string)
 		} else if !a.ExpiresAt.IsZero() {
 			commands = append(commands, []string{"pexpireat", key, fmt.Sprint(a.ExpiresAt.UnixMilli())})
 		}
-		replies, err := run(ctx, c, namespace, client.RedisCall{Key: a.Key, Commands: commands, Writes: true})
-		if again := unclaimed(commands, replies); len(again) > 0 {
-			_, err = run(ctx, c, namespace, client.RedisCall{Key: a.Key, Commands: again, Writes: true})
-			if _, is := err.(Refusal); is {
-				return Refusal("some pending entries were trimmed from the stream, and older nodes cannot store those: upgrade the cluster, or remove them with XACK")
-			}
-		}
-		if err != nil {
+		if _, err := run(ctx, c, namespace, client.RedisCall{Key: a.Key, Commands: commands, Writes: true}); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// unclaimed returns commands for the pending entries that XCLAIM has skipped because the stream no longer has them. The first attempt lacks
-// the option for those, which older nodes refuse.
-func unclaimed(commands [][]string, replies []any) (again [][]string) {
-	for i, reply := range replies {
-		if commands[i][0] == "xclaim" && len(list(reply)) == 0 {
-			again = append(again, append(commands[i], "trimmed"))
-		}
-	}
-	return again
 }
 
 // Commands returns those that add members to a key of any server. The error is a Refusal.

@@ -196,7 +196,7 @@ func (t Transport) try(ctx context.Context, address string, ways []string) (net.
 		case e.Reason == kverror.ReasonNoWay:
 			through = &kverror.ConnectError{Sentence: e.Message, Cause: err}
 		case e.Code == codes.Unimplemented:
-			other = &kverror.ConnectError{Sentence: fmt.Sprintf("%s cannot be reached from here, and %s leads nobody there: it is an orchestrator, or of an older version", address, ways[i]), Cause: err}
+			other = &kverror.ConnectError{Sentence: fmt.Sprintf("%s cannot be reached from here, and %s leads nobody there: it is an orchestrator", address, ways[i]), Cause: err}
 		default:
 			other = &kverror.ConnectError{Sentence: e.Message, Cause: err}
 		}

@@ -20,7 +20,7 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// wire leads to a hub, or to a node of an older release if that is nil.
+// wire leads to a hub, or to a node that is down if that is nil.
 type wire struct {
 	grpc.ClientConnInterface
 	to *Hub
@@ -41,7 +41,7 @@ func (w *wire) Invoke(ctx context.Context, _ string, request, response any, _ ..
 		return ctx.Err()
 	}
 	if w.to == nil {
-		return status.Error(codes.Unimplemented, "unknown service")
+		return status.Error(codes.Unavailable, "connection refused")
 	}
 	var got proto.Message
 	switch r := request.(type) {
@@ -88,7 +88,7 @@ func message(channel, payload string) *Message {
 	return &Message{Channel: []byte(channel), Payload: []byte(payload)}
 }
 
-// Publishers wait once for a node that hangs, and never for one of an older release. What waits for it is bounded, and it gets
+// Publishers wait once for a node that hangs, and never for one that is down. What waits for it is bounded, and it gets
 // that in order when it is back.
 func TestNodeHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -122,9 +120,9 @@ func (h *Hub) send(o *outbox) (more bool) {
 
 	ctx, cancel := context.WithTimeout(rpc.MeantFor(h.ctx, h.cfg.Cluster), callTimeout+rpc.TransferTime(int64(size)))
 	defer cancel()
-	response, err := adminv1.NewChannelServiceClient(conn).Deliver(ctx, request)
+	response, _ := adminv1.NewChannelServiceClient(conn).Deliver(ctx, request) // a failure has no receivers
 	n, receivers := len(request.Messages), response.GetReceivers()
-	if len(receivers) != n && status.Code(err) != codes.Unimplemented { // a node of an older release has no subscribers
+	if len(receivers) != n {
 		h.dropped.Add(float64(n))
 	}
 

@@ -56,7 +56,7 @@ func (r *Roster) DescribePort(_ context.Context, request *Request) (*Port, error
 }
 
 // Ask asks this node, and those of the others that are wanted. It returns the answers by incarnation, and whether a node has not answered
-// before ctx has ended. A node with an older release counts as one without a port, and one that cannot be reached is left out.
+// before ctx has ended. A node that cannot be reached is left out.
 func (r *Roster) Ask(ctx context.Context, request *Request, wanted func(node uint64) bool) (ports map[uint64]*Port, late bool) {
 	ports = map[uint64]*Port{}
 	ports[r.Self()], _ = r.DescribePort(ctx, request)
@@ -73,8 +73,6 @@ func (r *Roster) Ask(ctx context.Context, request *Request, wanted func(node uin
 			switch code := status.Code(err); {
 			case err == nil:
 				ports[node] = port
-			case code == codes.Unimplemented:
-				ports[node] = &Port{}
 			case code != codes.Unavailable:
 				late = true
 			}

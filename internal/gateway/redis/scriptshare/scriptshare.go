@@ -40,7 +40,7 @@ func New(cfg Config) *Service { return &Service{Cache: script.NewCache(), cfg: c
 // peerTimeout is how long a client waits for another node.
 const peerTimeout = time.Second
 
-// askPeers calls all other nodes at once, and yields their answers. A node that fails, is slow or has an older release counts as one
+// askPeers calls all other nodes at once, and yields their answers. A node that fails or is slow counts as one
 // without scripts.
 func askPeers[R any](ctx context.Context, s *Service, ask func(context.Context, adminv1.ScriptServiceClient) (*R, error)) func(func(*R) bool) {
 	return func(yield func(*R) bool) {

@@ -20,7 +20,7 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-// node is a service as other nodes reach it. Without a service, it is a node of an older release.
+// node is a service as other nodes reach it. Without a service, it is down.
 type node struct {
 	grpc.ClientConnInterface
 	service *scriptshare.Service
@@ -33,7 +33,7 @@ func (n *node) Invoke(ctx context.Context, _ string, request, response any, _ ..
 		return ctx.Err()
 	}
 	if n.service == nil {
-		return status.Error(codes.Unimplemented, "unknown service")
+		return status.Error(codes.Unavailable, "connection refused")
 	}
 	var got proto.Message
 	switch r := request.(type) {

@@ -2670,7 +2670,7 @@ type GetCapacityResponse struct {
 	// When the leader last decided to have more nodes, and fewer, in milliseconds since 1970.
 	ScaledUpMs   uint64 `protobuf:"varint,11,opt,name=scaled_up_ms,json=scaledUpMs,proto3" json:"scaled_up_ms,omitempty"`
 	ScaledDownMs uint64 `protobuf:"varint,12,opt,name=scaled_down_ms,json=scaledDownMs,proto3" json:"scaled_down_ms,omitempty"`
-	// Absent unless it was asked for, and if the leader is of an older version.
+	// Absent unless it was asked for.
 	LoadHistory   *LoadHistory `protobuf:"bytes,13,opt,name=load_history,json=loadHistory,proto3" json:"load_history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4731,7 +4731,7 @@ type NodeStatus struct {
 	// The copies on a reporting node, and how long its lease for those in sync still lasts.
 	Copies  []*CopyProgress `protobuf:"bytes,41,rep,name=copies,proto3" json:"copies,omitempty"`
 	LeaseMs uint64          `protobuf:"varint,42,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// What the node does not do at present although it serves. Older versions do not report this.
+	// What the node does not do at present although it serves.
 	Limitations []*Limitation `protobuf:"bytes,50,rep,name=limitations,proto3" json:"limitations,omitempty"`
 	// Vnodes that lost records to bit rot and have not been filled again. The node answers no reads
 	// of them.

@@ -25,8 +25,8 @@ type RunRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node needs the settings of this epoch, or of a later one.
 	Epoch uint64 `protobuf:"fixed64,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The leader will have another node read the backup back, and that node will delete old backups.
-	// Leaders of earlier versions do not.
+	// Always set. Without it, a node of the previous release reads the backup back itself, and deletes
+	// old backups.
 	ReadBack bool `protobuf:"varint,2,opt,name=read_back,json=readBack,proto3" json:"read_back,omitempty"`
 	// The target has backups, so it is an error if it looks empty.
 	Known         bool `protobuf:"varint,3,opt,name=known,proto3" json:"known,omitempty"`
@@ -95,7 +95,7 @@ type RunResponse struct {
 	TotalBytes uint64 `protobuf:"varint,4,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
 	// What has been written to the target.
 	SentBytes uint64 `protobuf:"varint,5,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
-	// Why old backups were not deleted as the schedule says. Empty: they were.
+	// Unused: see ReadBackResponse.
 	CleanupFailure string `protobuf:"bytes,6,opt,name=cleanup_failure,json=cleanupFailure,proto3" json:"cleanup_failure,omitempty"`
 	// Another node has read the newest backup back.
 	ReadBack      bool `protobuf:"varint,7,opt,name=read_back,json=readBack,proto3" json:"read_back,omitempty"`
