@@ -67,7 +67,6 @@ type Config struct {
 	DrainTimeout   time.Duration `yaml:"drain_timeout" help:"how long a stop waits for requests"`
 	ReadyWhen      string        `yaml:"ready_when,omitempty" help:"when /readyz answers 200 after a start: serving, or caught_up: once the node also has what it missed"`
 	OnRemoved      string        `yaml:"on_removed,omitempty" help:"what a node does that the cluster has removed: exit at its next start, or start_over with an empty data directory"`
-	UnaskedLabels  string        `yaml:"unasked_labels,omitempty" onoff:"true" help:"whether older clients get labels in the place of collections, which they may take for values: on, or off for an error; by default only their backups fail"`
 	// TLS names three PEM files, or none. It protects gRPC and Raft. Gossip is protected by GossipKey.
 	TLS           secure.TLSFiles `yaml:"tls"`
 	AdminTLS      string          `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it asks nobody; auto: on if the process has TLS"`
@@ -202,7 +201,6 @@ func (c *Config) Validate() error {
 	want("disk_stall_after", c.DiskStallAfter, "1s to 10m", c.DiskStallAfter >= time.Second && c.DiskStallAfter <= 10*time.Minute)
 	want("drain_timeout", c.DrainTimeout, "0s to 10m", c.DrainTimeout >= 0 && c.DrainTimeout <= 10*time.Minute)
 	want("ready_when", c.ReadyWhen, "serving or caught_up", c.ReadyWhen == readyWhenServing || c.ReadyWhen == readyWhenCaughtUp)
-	want("unasked_labels", c.UnaskedLabels, "on or off", c.UnaskedLabels == "" || c.UnaskedLabels == "on" || c.UnaskedLabels == "off")
 	want("on_removed", c.OnRemoved, "exit or start_over", c.OnRemoved == onRemovedExit || c.OnRemoved == onRemovedStartOver)
 	bad("tls", c.TLS.Check())
 	bad("admin_tls", admin.CheckTLS(c.AdminTLS, c.TLS))

@@ -36,7 +36,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
-	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/partitionsize"
 	"github.com/kvasirdb/kvasir/internal/node/peers"
 	"github.com/kvasirdb/kvasir/internal/node/procstat"
@@ -313,7 +312,6 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.leases = reporting.NewLeases(reporting.Config{
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
-		UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
 	})
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
@@ -321,7 +319,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Refuse:  n.refuseClients, Stalled: stalled, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
-		Stored: n.store.Get, PartitionFull: n.partitions.Full, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
+		Stored: n.store.Get, PartitionFull: n.partitions.Full,
 		Observer: &n.gateways.crossings,
 		Window:   n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
@@ -342,7 +340,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
 	n.feed = feed.New(feed.Config{
-		Fence: n.fence, Clock: n.clock, Peers: n.peers, Scan: n.coordinator.ScanForFeed, UnaskedLabels: labels.Policy(cfg.UnaskedLabels),
+		Fence: n.fence, Clock: n.clock, Peers: n.peers, Scan: n.coordinator.ScanForFeed,
 		Current: n.coordinator.Current, Preempt: n.coordinator.Preempt, Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
 		SharedReaderBytes: 2 * cfg.bufferBytes(),
 	})

@@ -44,7 +44,7 @@ func (w withMembers) add(rec client.Record) error {
 	switch {
 	case err != nil:
 		return readFailure{err}
-	case key.Type == "string": // it has been overwritten since the scan, or an older node has not told the type
+	case key.Type == "string": // it has been overwritten since the scan
 		return w.addPresent(rec.Key)
 	case file == nil || file.table.Format != rows.JSONL:
 		return refusal{errors.New("it is a collection, which needs --format jsonl")}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli"
-	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -36,29 +35,23 @@ func withLabels(t *testing.T, f *clitest.Cluster, flags ...string) {
 }
 
 func TestLabelsOnlyOnRequest(t *testing.T) {
-	for setting, code := range map[string]int{"off": 2, "on": 0, "": 0} {
-		t.Run(setting, func(t *testing.T) {
-			cfg := sim.Config{Nodes: 1, Reporting: 1, Node: func(c *node.Config) { c.UnaskedLabels = setting }}
-			clitest.Simulate(t, cfg, func(t *testing.T, f *clitest.Cluster) {
-				withLabels(t, f, "--reporting", "degrade")
-				before := time.Now().Add(-10 * time.Second).Format(time.RFC3339)
-				time.Sleep(10 * time.Second)
-				reads := [][]string{{"scan"}, {"report", "scan"}, {"watch", "--from", "start", "--until", "+1s"}, {"watch", "--from", before, "--until", "now"}}
-				for _, args := range reads {
-					f.Run(append(args, "-n", "r", "-o", "json")...).Want(t, 0, `"type":"hash"`, `"type":"string"`)
-				}
-				clitest.Intercept(f, func(r *kvv1.ScanRequest) error { r.Labels = false; return nil })
-				clitest.Intercept(f, func(r *kvv1.WatchRequest) error { r.Labels = false; return nil })
-				clitest.Intercept(f, func(r *kvv1.ReportRequest) error { r.Query.GetRows().Labels = false; return nil })
-				for _, args := range reads {
-					f.Run(append(args, "-n", "r")...).Want(t, code, map[int]string{0: "(hash of 2)", 2: `key "hash" has a collection`}[code])
-					f.Run(append(args, "-n", "r", "--keys-only")...).Want(t, 0)
-					f.Run(append(args, "-n", "r", "--prefix", "text")...).Want(t, 0)
-				}
-				f.Run("scan", "-n", "r", "-r", "1").Want(t, map[bool]int{true: 2}[setting != "on"]) // as an older backup does
-			})
-		})
-	}
+	clitest.Simulate(t, sim.Config{Nodes: 1, Reporting: 1}, func(t *testing.T, f *clitest.Cluster) {
+		withLabels(t, f, "--reporting", "degrade")
+		before := time.Now().Add(-10 * time.Second).Format(time.RFC3339)
+		time.Sleep(10 * time.Second)
+		reads := [][]string{{"scan"}, {"report", "scan"}, {"watch", "--from", "start", "--until", "+1s"}, {"watch", "--from", before, "--until", "now"}}
+		for _, args := range reads {
+			f.Run(append(args, "-n", "r", "-o", "json")...).Want(t, 0, `"type":"hash"`, `"type":"string"`)
+		}
+		clitest.Intercept(f, func(r *kvv1.ScanRequest) error { r.Labels = false; return nil })
+		clitest.Intercept(f, func(r *kvv1.WatchRequest) error { r.Labels = false; return nil })
+		clitest.Intercept(f, func(r *kvv1.ReportRequest) error { r.Query.GetRows().Labels = false; return nil })
+		for _, args := range reads {
+			f.Run(append(args, "-n", "r")...).Want(t, 2, `key "hash" has a collection`, "set labels in the request")
+			f.Run(append(args, "-n", "r", "--keys-only")...).Want(t, 0)
+			f.Run(append(args, "-n", "r", "--prefix", "text")...).Want(t, 0)
+		}
+	})
 }
 
 func TestTheClientTellsLabels(t *testing.T) {
@@ -84,12 +77,6 @@ func TestTheClientTellsLabels(t *testing.T) {
 		if err := c.Restore(ctx, []client.Record{scanned["hash"]}); !errors.Is(err, client.ErrInvalidArgument) {
 			t.Errorf("a label is restored: %v", err)
 		}
-		clitest.Alter(f, func(r *kvv1.ScanResponse) error { // as an older node answers
-			for _, rec := range r.Records {
-				rec.Type = ""
-			}
-			return nil
-		})
 		f.Run("scan", "-n", "r", "-o", "json").Want(t, 0, `"type":"hash"`)
 		f.Run("export", "-n", "r", "--format", "jsonl").Want(t, 0, `"members":[`, `"value":"(list of 3)"`)
 	})

@@ -104,7 +104,7 @@ var (
 		"name", "zone", "region", "role", "data_dir", "orchestrators", "listen", "admin_listen", "gossip_listen", "redis_listen", "http_listen", "http_hosts", "advertise", "admin_advertise", "gossip_advertise",
 		"cache_bytes", "record_cache_bytes", "memtable_bytes", "min_blob_bytes", "cpu_limit", "min_free_disk_bytes", "scrub_cycle", "scrub_bytes_per_second",
 		"move_bytes_per_second", "move_commit_delay", "drain_timeout", "disk_stall_after", "ready_when", "on_removed", "tls.", "admin_tls", "gossip_key", "backup_key_file", "log.", "audit.",
-		"console", "console_data", "console_grafana", "stop_wait", "unasked_labels", "insecure",
+		"console", "console_data", "console_grafana", "stop_wait", "insecure",
 	}
 	orchestratorSettings = []string{
 		"name", "data_dir", "listen", "admin_listen", "gossip_listen", "raft_listen", "peers", "bootstrap.", "recover", "election_timeout", "provisioner.", "tls.", "admin_tls", "gossip_key", "log.", "audit.",

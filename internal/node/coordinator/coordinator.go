@@ -20,7 +20,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
-	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/node/usage"
@@ -42,8 +41,6 @@ type Config struct {
 	Full func() map[uint64]bool
 	// Older returns the nodes that are known to run a version of Kvasir that ignores changed expiries.
 	Older func() []uint64
-	// UnaskedLabels is for clients that do not ask for labels.
-	UnaskedLabels labels.Policy
 	// Refresh fetches a topology of at least this epoch from a peer, or from any node if peer is 0.
 	Refresh func(ctx context.Context, epoch, peer uint64) error
 	// Evict asks the orchestrators to evict a copy that writes wait for. It does not block,

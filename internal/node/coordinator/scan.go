@@ -96,7 +96,7 @@ func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, unmeter
 	if err := s.read(); err != nil {
 		return nil, err
 	}
-	if err := labels.Check(r.GetLabels(), c.cfg.UnaskedLabels.ForScan(r), s.page.Records...); err != nil {
+	if err := labels.Check(r.GetLabels(), s.page.Records...); err != nil {
 		return nil, err
 	}
 	if err := c.observeTimestamp(run, s.newest); err != nil {

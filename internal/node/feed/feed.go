@@ -15,7 +15,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -25,8 +24,6 @@ type Config struct {
 	Fence *replica.Fence
 	Clock *replica.Clock
 	Peers replica.Peers
-	// UnaskedLabels is for clients that do not ask for labels.
-	UnaskedLabels labels.Policy
 	// Current, Preempt and Scan are those of the coordinator.
 	Current func(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error)
 	Preempt func(ctx context.Context, ns *topology.Namespace, key []byte) error

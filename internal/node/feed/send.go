@@ -129,7 +129,7 @@ func (w *watch) flushOpen(stalled string) error {
 func (w *watch) send(last *kvv1.WatchResponse) error {
 	changes := w.changes
 	w.changes = nil
-	if err := labels.Check(w.req.GetLabels(), w.cfg.UnaskedLabels, changes...); err != nil {
+	if err := labels.Check(w.req.GetLabels(), changes...); err != nil {
 		return err
 	}
 	w.updateStatus(func(s *kvv1.WatchStatus) { s.Changes += uint64(len(changes)) })

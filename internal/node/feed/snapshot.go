@@ -19,8 +19,8 @@ import (
 func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 	w.detach()
 	w.preview = nil
-	// A consumer deletes what a snapshot lacks, so an incomplete one must not replace a complete copy. And clients that are too old to ask
-	// for labels would not notice that it is incomplete.
+	// A consumer deletes what a snapshot lacks, so an incomplete one must not replace a complete copy. And a gRPC client that does not ask
+	// for labels may rely on complete snapshots, as the manual promises.
 	mayBeIncomplete := (why == "asked" || why == "incomplete") && w.req.GetLabels() && !w.inOrder && !w.req.GetNoList()
 	t, ns, err := w.lookUp()
 	if err != nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
-	"github.com/kvasirdb/kvasir/internal/node/labels"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
@@ -32,7 +31,6 @@ type Config struct {
 	Leader        adminv1.ControlServiceClient
 	Refresh       func(ctx context.Context, epoch uint64, first ...string) error // waits for the topology of an epoch
 	Refuse        func() error                                                   // why the node must not serve records, or nil
-	UnaskedLabels labels.Policy
 	Logger        *slog.Logger
 	Metrics       prometheus.Registerer
 }

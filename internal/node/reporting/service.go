@@ -302,7 +302,7 @@ func (a *reportRun) visit(_ uint32, key, raw []byte) bool {
 	if !a.asked.GetKeysOnly() {
 		row.Type = kind
 	}
-	if a.err = labels.Check(a.asked.GetLabels(), a.service.cfg.UnaskedLabels, row); a.err != nil {
+	if a.err = labels.Check(a.asked.GetLabels(), row); a.err != nil {
 		return false
 	}
 	a.page.Rows = append(a.page.Rows, row)

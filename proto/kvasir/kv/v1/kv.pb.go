@@ -2457,9 +2457,7 @@ type ScanRequest struct {
 	// As in GetRequest.
 	Raw bool `protobuf:"varint,14,opt,name=raw,proto3" json:"raw,omitempty"`
 	// A collection of Redis is returned with its type, and a label such as "(list of 3)" in the place of
-	// the value. Without labels, raw and keys_only, a page with a collection may fail with WRONG_TYPE:
-	// see the node's setting unasked_labels.
-	// Nodes of older versions always return labels, and no type.
+	// the value. Without labels, raw and keys_only, a page with a collection fails with WRONG_TYPE.
 	Labels bool `protobuf:"varint,15,opt,name=labels,proto3" json:"labels,omitempty"`
 	// Conditional namespaces and nodes of older versions ignore it.
 	Fallback Fallback `protobuf:"varint,16,opt,name=fallback,proto3,enum=kvasir.kv.v1.Fallback" json:"fallback,omitempty"`
