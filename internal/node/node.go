@@ -359,7 +359,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.links = clusterlink.New(clusterlink.Config{
 		Self: n.id.Incarnation, Topology: n.fence.Topology, Clock: n.clock, Coordinator: n.coordinator, Feed: n.feed, Collector: n.collector,
-		Alive: n.peers.Alive, Reachable: n.peers.Reachable, NodesBelow: n.nodesBelow,
+		Alive: n.peers.Alive, Reachable: n.peers.Reachable,
 		Leader: adminv1.NewControlServiceClient(n.leader), Connect: n.newClient, Dial: cfg.Seams.Dial, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.filler = handoff.NewFiller(handoff.FillerConfig{

@@ -241,16 +241,6 @@ func (n *Node) clusterStatus(ctx context.Context) *adminv1.GetClusterStatusRespo
 	return resp
 }
 
-// nodesBelow returns the names of the running nodes whose software lacks a level.
-func (n *Node) nodesBelow(ctx context.Context, level topology.Level) (names []string) {
-	for _, o := range n.clusterStatus(ctx).GetNodes() {
-		if s := o.GetStatus(); s != nil && topology.Level(s.GetLevel()) < level {
-			names = append(names, s.GetName())
-		}
-	}
-	return names
-}
-
 // observeOrchestrator asks an orchestrator for its status. It may run and say why it has no leader.
 func (n *Node) observeOrchestrator(ctx context.Context, address string, out *adminv1.ObservedOrchestrator) {
 	cc, err := n.transport.NewConn(address)

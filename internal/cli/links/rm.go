@@ -59,7 +59,7 @@ func remove(ctx context.Context, term *terminal.Terminal, own *side, links []top
 			err = interrupted("context %s leads to another cluster than the link of that name: correct its endpoints", name)
 		}
 		if err == nil && !force {
-			err = complete(ctx, term, own, peer, shared)
+			err = drain(ctx, term, own, peer, shared)
 		}
 		switch {
 		case err == nil && slices.ContainsFunc(shared, func(l topology.Link) bool { return peer.t.Link(l.ID) != nil }):
@@ -87,25 +87,6 @@ func remove(ctx context.Context, term *terminal.Terminal, own *side, links []top
 		}
 	}
 	return nil
-}
-
-// complete returns nil once each of two clusters has the records that the other one sends.
-func complete(ctx context.Context, term *terminal.Terminal, own, peer *side, links []topology.Link) error {
-	wait := func() error { return drain(ctx, term, own, peer, links) }
-	err := wait()
-	if err != nil || !confusable(own.t, peer.t) {
-		return err
-	}
-	term.Sayf("comparing the keys of %s and %s, because they advertise the same addresses", own.name, peer.name)
-	for _, l := range links {
-		if err == nil && l.Sends {
-			err = compare(ctx, own, peer, l, wait)
-		}
-		if err == nil && l.Receives {
-			err = compare(ctx, peer, own, l, wait)
-		}
-	}
-	return err
 }
 
 func interrupted(format string, args ...any) error {

@@ -89,14 +89,6 @@ func (l *Link) Misses(cluster, prefix string, direct []*Link) bool {
 		!slices.ContainsFunc(direct, func(s *Link) bool { return s.Peer == cluster && strings.HasPrefix(longer, s.Prefix) })
 }
 
-// SharedAddress returns one of the addresses of another cluster that a node of this one advertises, too, or "".
-func (t *Topology) SharedAddress(others []string) string {
-	if i := slices.IndexFunc(t.Nodes, func(n Node) bool { return slices.Contains(others, n.Address) }); i >= 0 {
-		return t.Nodes[i].Address
-	}
-	return ""
-}
-
 // WhyStopped returns why a link cannot continue without a person, or "".
 func (t *Topology) WhyStopped(l *Link) string {
 	switch ns := t.NamespaceByID(l.NamespaceID); {

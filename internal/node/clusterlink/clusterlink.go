@@ -38,8 +38,6 @@ type Config struct {
 	Alive     func(node uint64) bool
 	Reachable iter.Seq2[uint64, grpc.ClientConnInterface]
 	Leader    adminv1.ControlServiceClient
-	// NodesBelow returns the names of the running nodes of this cluster whose software lacks a level.
-	NodesBelow func(context.Context, topology.Level) []string
 	// Connect returns a client of this cluster. Dial opens connections to other clusters.
 	Connect func(context.Context, ...client.Option) (*client.Client, error)
 	Dial    rpc.Dialer

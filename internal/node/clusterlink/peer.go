@@ -92,7 +92,7 @@ func (meantFor) RequireTransportSecurity() bool { return false }
 
 func (p *peer) getReport(ctx context.Context, conn *grpc.ClientConn) (*replicav1.LinkReport, error) {
 	resp, err := replicav1.NewClusterLinkServiceClient(conn).GetReport(ctx, &replicav1.GetReportRequest{Namespace: p.link.Namespace, Link: p.link.ID})
-	if r := resp.GetReport(); err == nil && (r == nil || r.ClusterId != "" && r.ClusterId != p.link.Peer) {
+	if r := resp.GetReport(); err == nil && r.GetClusterId() != p.link.Peer {
 		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "the report is not from cluster %s", p.link.Peer)
 	}
 	return resp.GetReport(), err

@@ -28,16 +28,21 @@ func TestAWrongCertificateIsNoCut(t *testing.T) {
 	}
 }
 
-func TestAPeerThatMayHearItself(t *testing.T) {
+func TestStoredProgressThatMayBeFalse(t *testing.T) {
 	for _, tc := range []struct {
-		cluster, address, authority string
-		believed                    bool
-	}{{"", "same:1", "", false}, {"us", "same:1", "", true}, {"", "other:1", "", true}, {"", "same:1", "TLS", true}} {
-		l, p := topology.Link{ID: 1, Sends: true, Route: topology.Route{Authority: tc.authority}}, &replicav1.LinkProgress{}
-		s := state{LinkState: &replicav1.LinkState{Term: 1, Links: map[uint64]*replicav1.LinkProgress{1: p}}, t: &topology.Topology{Nodes: []topology.Node{{Address: "same:1"}}}}
-		err := s.hear(&l, &replicav1.LinkReport{ClusterId: tc.cluster, Addresses: []string{tc.address}, Term: 1, PeerTerm: 1, Complete: 9})
-		if err != nil || (p.Acknowledged == 9) != tc.believed {
-			t.Errorf("%+v: acknowledged up to %d: %v", tc, p.Acknowledged, err)
+		address, authority string
+		identified, want   bool
+	}{
+		{address: "same:1", want: true},
+		{address: "same:1", identified: true},
+		{address: "same:1", authority: "TLS"},
+		{address: "other:1"},
+	} {
+		l := topology.Link{ID: 1, Route: topology.Route{Authority: tc.authority}}
+		p := &replicav1.LinkProgress{Identified: tc.identified, Report: &replicav1.LinkReport{Addresses: []string{tc.address}}}
+		s := state{LinkState: &replicav1.LinkState{Links: map[uint64]*replicav1.LinkProgress{1: p}}, t: &topology.Topology{Nodes: []topology.Node{{Address: "same:1"}}}}
+		if got := s.mayBeFalse(&l); got != tc.want {
+			t.Errorf("%+v: got %t", tc, got)
 		}
 	}
 }

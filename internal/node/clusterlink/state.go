@@ -101,20 +101,16 @@ var errRolledBack = errors.New("this cluster has gone back to an earlier state, 
 
 // errConfused says that the progress of a link may be about this cluster's own feed. Tombstones may be gone that the peer never got, so a
 // copy would not be enough (rule 11).
-var errConfused = errors.New("records may be missing, because both clusters advertise the same addresses, and an earlier version did not check which one answers; upgrade all nodes before a reset")
+var errConfused = errors.New("records may be missing, because both clusters advertise the same addresses, and an earlier version did not check which one answers")
 
-// sharedAddress returns an address by which a version that does not check who answers can take its own cluster for the peer, or "". With
-// TLS it cannot, since the link's token is valid only in the peer.
-func (s state) sharedAddress(l *topology.Link, r *replicav1.LinkReport) string {
-	if l.Route.Authority != "" {
-		return ""
+// mayBeFalse reports whether the stored progress of a link may come from a version that took its own cluster for the peer. That needs an
+// address that both clusters advertise, and a link without TLS: with TLS, the link's token is valid only in the peer.
+func (s state) mayBeFalse(l *topology.Link) bool {
+	p := s.Links[l.ID]
+	if p.Identified || l.Route.Authority != "" {
+		return false
 	}
-	return s.t.SharedAddress(r.GetAddresses())
-}
-
-// confused reports whether the peer may take itself for this cluster. What it says to have heard and received then means nothing.
-func (s state) confused(l *topology.Link, r *replicav1.LinkReport) bool {
-	return r.GetClusterId() == "" && s.sharedAddress(l, r) != ""
+	return slices.ContainsFunc(s.t.Nodes, func(n topology.Node) bool { return slices.Contains(p.Report.GetAddresses(), n.Address) })
 }
 
 // maxSkew is more than the clocks within a cluster differ.
@@ -125,7 +121,7 @@ func (s state) hear(l *topology.Link, r *replicav1.LinkReport) error {
 	p := s.Links[l.ID]
 	switch {
 	case mutant.On("link-ignores-rollback"):
-	case r.Echo > p.Report.GetSequence() && !s.confused(l, r):
+	case r.Echo > p.Report.GetSequence():
 		return errRolledBack
 	case r.Sequence < p.Report.GetSequence() || r.Heard < p.Report.GetHeard() || r.Term < p.Report.GetTerm():
 		return nil // it was overtaken, or the peer has gone back and will find that out
@@ -142,7 +138,7 @@ func (s state) hear(l *topology.Link, r *replicav1.LinkReport) error {
 		return nil
 	}
 	p.Received = max(p.Received, p.Pending.Settled)
-	if p.Pending.PeerTerm == s.Term && !s.confused(l, r) {
+	if p.Pending.PeerTerm == s.Term {
 		p.Acknowledged = max(p.Acknowledged, p.Pending.Complete)
 	}
 	p.Pending = nil

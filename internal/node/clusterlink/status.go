@@ -73,13 +73,9 @@ func (s state) status(l *topology.Link, now hlc.Timestamp) *adminv1.LinkStatus {
 		out.State, out.Problem = topology.LinkPaused, "continue with kvctl link resume in cluster "+l.Name
 	case out.Problem != "":
 		out.State = topology.LinkStalled
-	case l.Sends && s.confused(l, p.Report):
-		out.State, out.PeerBehindMs = topology.LinkStalled, nil
-		out.Problem = fmt.Sprintf("%s may receive nothing, because both clusters advertise %s, and its version does not check which one answers: upgrade it",
-			l.Name, s.sharedAddress(l, p.Report))
 	case p.Report.GetProblem() != "":
 		out.State, out.Problem = topology.LinkStalled, fmt.Sprintf("%s reports: %s", l.Name, p.Report.GetProblem())
-	case p.PeerTerm == 0 || p.Report.GetPeerTerm() != s.Term && !s.confused(l, p.Report):
+	case p.PeerTerm == 0 || p.Report.GetPeerTerm() != s.Term:
 		out.State = topology.LinkStarting
 	case ahead > maxClockDifference:
 		out.Problem = fmt.Sprintf("the clock of %s is %s ahead, so its writes wait that long: check the clocks of both clusters", l.Name, ahead.Round(time.Second))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -60,17 +59,14 @@ func (v *supervisor) step(ctx context.Context) (*adminv1.LinkStatus, error) {
 	// Times are added up, so that no jump of a clock gives a link up.
 	longestStep := patience + v.timeout()
 	report, clockAhead, failure := v.ask(ctx)
-	outdated := v.outdatedNodes(ctx, report)
 	elapsedMs := uint64(min(time.Since(v.updated), longestStep).Milliseconds())
 	st, err := v.states.update(ctx, l.NamespaceID, l.Term, func(st state) error {
 		p := st.Links[l.ID]
 		switch {
 		case p == nil:
 			return errOtherTerm
-		case !p.Identified && st.sharedAddress(l, p.Report) != "":
+		case st.mayBeFalse(l):
 			return errConfused
-		case outdated != "":
-			p.Problem, p.Cut = "both clusters advertise the same addresses, and an earlier version does not check which one answers: upgrade "+outdated, false
 		case failure == nil:
 			p.Problem, p.Cut, p.ClockAheadMs = "", false, clockAhead
 			if err := st.hear(l, report); err != nil {
@@ -100,15 +96,6 @@ func (v *supervisor) step(ctx context.Context) (*adminv1.LinkStatus, error) {
 		return v.giveUp(ctx, fmt.Sprintf("the link was interrupted for longer than max_link_age (%s)", limit))
 	}
 	return st.status(l, v.now()), nil
-}
-
-// outdatedNodes names the nodes of this cluster that could pull from it instead of the peer (rule 11). No puller starts before the first
-// report is stored, so that waits for their upgrade.
-func (v *supervisor) outdatedNodes(ctx context.Context, report *replicav1.LinkReport) string {
-	if v.progress.GetIdentified() || (state{t: v.cfg.Topology()}).sharedAddress(v.link, report) == "" {
-		return ""
-	}
-	return strings.Join(v.cfg.NodesBelow(ctx, topology.LevelReadOnly), ", ") // the check came with that level
 }
 
 func works(s *adminv1.LinkStatus) bool {

@@ -69,12 +69,8 @@ func (c *cluster) balance(address string, to *cluster, rate int) net.Listener {
 
 // twins runs a test with two clusters that have the same addresses in two networks, and reach each other through balancers.
 func twins(t *testing.T, rate int, test func(t *testing.T, eu, us *cluster)) {
-	twinsWith(t, rate, sim.Config{Nodes: 1, Seed: 2}, test)
-}
-
-func twinsWith(t *testing.T, rate int, ofUS sim.Config, test func(t *testing.T, eu, us *cluster)) {
 	bubbleIn(t, false, func(t *testing.T, start func(string, sim.Config) *cluster) {
-		eu, us := start("eu", sim.Config{Nodes: 1, Seed: 1}), start("us", ofUS)
+		eu, us := start("eu", sim.Config{Nodes: 1, Seed: 1}), start("us", sim.Config{Nodes: 1, Seed: 2})
 		for address, c := range map[string]*cluster{"10.8.0.1:7400": eu, "10.8.0.2:7400": us} {
 			defer eu.balance(address, c, rate).Close()
 			defer us.balance(address, c, rate).Close()

@@ -144,7 +144,7 @@ type LinkReport struct {
 	Problem   string  `protobuf:"bytes,14,opt,name=problem,proto3" json:"problem,omitempty"`
 	BehindMs  *uint64 `protobuf:"varint,15,opt,name=behind_ms,json=behindMs,proto3,oneof" json:"behind_ms,omitempty"`
 	Conflicts uint64  `protobuf:"varint,16,opt,name=conflicts,proto3" json:"conflicts,omitempty"`
-	// The sender. It is empty from a version that does not check who answers.
+	// The sender.
 	ClusterId     string `protobuf:"bytes,17,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
