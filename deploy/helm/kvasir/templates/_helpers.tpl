@@ -1,11 +1,7 @@
 {{/* The chart never calls lookup and generates no secret: helm template and Argo CD see no cluster. */}}
 
-{{/* helm upgrade --reuse-values gives the defaults of the installed chart, not those of this one. So a value that an earlier chart
-lacks is read with get or hasKey, and has its default here, too. */}}
-
-{{- define "kvasir.stopWait" -}}
-{{ int (ternary (get .Values "stopWaitSeconds") 3600 (hasKey .Values "stopWaitSeconds")) }}
-{{- end }}
+{{/* helm upgrade --reuse-values gives the defaults of the installed chart, not those of this one. So a value that the previous
+release lacks is read with get or hasKey, and has its default here, too. */}}
 
 {{/* Not empty if no machine may have two nodes, or two orchestrators. */}}
 {{- define "kvasir.onePerMachine" -}}
@@ -13,14 +9,9 @@ lacks is read with get or hasKey, and has its default here, too. */}}
 {{ if ternary $chosen .Values.tls.enabled (kindIs "bool" $chosen) }}yes{{ end }}
 {{- end }}
 
-{{/* Not empty if the orchestrators operate the release. */}}
-{{- define "kvasir.autonomy" -}}
-{{ if get (get .Values "autonomy" | default dict) "enabled" }}yes{{ end }}
-{{- end }}
-
 {{/* autonomy.scaling as a JSON object of strings, or nothing. */}}
 {{- define "kvasir.scaling" -}}
-{{- with get (get .Values "autonomy" | default dict) "scaling" }}
+{{- with .Values.autonomy.scaling }}
 {{- $group := dict "min_capacity" (toString $.Values.nodes.replicas) }}
 {{- range $key, $value := . }}{{ $_ := set $group $key (toString $value) }}{{ end }}
 {{- toJson $group }}

@@ -1,6 +1,6 @@
 {{- $scaling := include "kvasir.scaling" . }}
-{{- if not (include "kvasir.autonomy" .) }}
-{{- if or $scaling (get .Values.nodes "growTo") (get .Values.orchestrators "growTo") }}
+{{- if not .Values.autonomy.enabled }}
+{{- if or $scaling .Values.nodes.growTo .Values.orchestrators.growTo }}
 {{- fail "autonomy.scaling and growTo need --set autonomy.enabled=true" }}
 {{- end }}
 {{- else }}

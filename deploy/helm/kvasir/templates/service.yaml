@@ -10,8 +10,7 @@ spec:
     - {name: grpc, port: 7400, appProtocol: tcp}
     - {name: redis, port: 7404, appProtocol: tcp}
     - {name: http, port: 7405{{ if .Values.tls.enabled }}, appProtocol: tcp{{ end }}}
-{{- $external := get .Values "externalService" | default dict }}
-{{- with get $external "type" }}
+{{- with .Values.externalService.type }}
 {{- if and (or $.Values.networkPolicy.enabled (not $.Values.tls.enabled)) (not $.Values.networkPolicy.from) }}
 {{- fail "the NetworkPolicy would keep the clients of externalService out: name them in networkPolicy.from" }}
 {{- end }}
@@ -21,7 +20,7 @@ kind: Service
 metadata:
   name: {{ $.Release.Name }}-external
   labels: {{- include "kvasir.selector" (dict "root" $ "role" "") | nindent 4 }}
-  annotations: {{ get $external "annotations" | default dict | toJson }}
+  annotations: {{ toJson $.Values.externalService.annotations }}
 spec:
   type: {{ . }}
   # It keeps the addresses of clients, for the NetworkPolicy.

@@ -1,8 +1,8 @@
 {{- $zones := include "kvasir.zones" . | int }}
-{{- $stopWait := include "kvasir.stopWait" . | int }}
-{{- $byInstance := ternary (get .Values "selectByInstance") true (hasKey .Values "selectByInstance") }}
-{{- $autonomy := include "kvasir.autonomy" . }}
-{{- $keepClaims := get (get .Values "autonomy" | default dict) "keepClaims" }}
+{{- $stopWait := int .Values.stopWaitSeconds }}
+{{- $byInstance := .Values.selectByInstance }}
+{{- $autonomy := .Values.autonomy.enabled }}
+{{- $keepClaims := .Values.autonomy.keepClaims }}
 {{- range $role := list "node" "orch" }}
 {{- $isNode := eq $role "node" }}
 {{- $set := ternary $.Values.nodes $.Values.orchestrators $isNode }}
@@ -19,7 +19,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "kvasir.selector" $of | nindent 4 }}
   {{- $scaling := and $isNode (include "kvasir.scaling" $) }}
-  {{- if or $byInstance $scaling $keepClaims (get $set "growTo") }}
+  {{- if or $byInstance $scaling $keepClaims $set.growTo }}
   annotations:
     {{- if $byInstance }}
     # Claims get the labels of the selector. Argo CD may take them for its own by these, and spares them only while this set exists.
@@ -31,7 +31,7 @@ metadata:
     {{- with $keepClaims }}
     kvasir.io/keep-claims: {{ . }}
     {{- end }}
-    {{- with get $set "growTo" }}
+    {{- with $set.growTo }}
     kvasir.io/storage: {{ . }}
     {{- end }}
   {{- end }}
@@ -53,10 +53,10 @@ spec:
     metadata:
       labels: {{- include "kvasir.selector" $of | nindent 8 }}
         kvasir.io/set: {{ $name }}
-        {{- with get $set "podLabels" }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- with $set.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         kvasir.io/settings: {{ include (print "kvasir.kv" $role) $ | sha256sum | quote }}
-        {{- with get $set "podAnnotations" }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- with $set.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- with get $set "serviceAccountName" }}
       serviceAccountName: {{ quote . }}
@@ -66,13 +66,13 @@ spec:
       {{- else }}
       automountServiceAccountToken: false
       {{- end }}
-      {{- with get $.Values "priorityClassName" }}
+      {{- with $.Values.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
       enableServiceLinks: false
       # Enough for the wait, and then for a stop with the longest drain_timeout. A process ends a stop that hangs by itself.
       terminationGracePeriodSeconds: {{ add $stopWait (ternary 1320 90 $isNode) }}
-      {{- with get $.Values "podSecurityContext" }}
+      {{- with $.Values.podSecurityContext }}
       securityContext: {{ toJson . }}
       {{- else }}
       securityContext:

@@ -41,7 +41,7 @@ func objects[T interface{ GetName() string }](manifests string) map[string]T {
 // validateUpdate applies the API server's validation of updates to the objects that have fields which cannot change.
 func validateUpdate(t *testing.T, before, after string) (problems field.ErrorList) {
 	sets, services := objects[*apps.StatefulSet](after), objects[*core.Service](after)
-	if len(objects[*apps.StatefulSet](before)) != 2 || len(sets) != 2 || len(services) != 3 {
+	if len(objects[*apps.StatefulSet](before)) != 2 || len(sets) != 2 || len(services) < 3 || len(services) != len(objects[*core.Service](before)) {
 		t.Fatalf("objects are missing in\n%s", after)
 	}
 	for name, old := range objects[*apps.StatefulSet](before) {

@@ -23,14 +23,13 @@ leaderElection: {leaderElect: false}
 profiles: [{plugins: {multiPoint: {disabled: [{name: VolumeBinding}, {name: VolumeZone}]}}}]`), 0o600))
 	defer w.daemon("kube-scheduler", "--config=scheduler.yaml --secure-port=0")()
 	for i, tc := range []struct {
-		name, chart, values, machines string
-		hasZones                      bool
-		want                          string // the first letters of the nodes' machines
+		name, values, machines string
+		hasZones               bool
+		want                   string // the first letters of the nodes' machines
 	}{
-		{"the released chart", "released/", "", "a1 a2 a3 b1 c1", true, "aaa"},
-		{"by default", "", "--set insecure=true", "a1 a2 a3 b1 c1", true, "abc"},
-		{"machines without zones", "", "--set insecure=true", "a1 b1 c1", false, "abc"},
-		{"three of four zones", "", "--set insecure=true,nodes.replicas=6,nodes.zones={b,c,d}", "a1 b1 c1 d1", true, "bbccdd"},
+		{"by default", "--set insecure=true", "a1 a2 a3 b1 c1", true, "abc"},
+		{"machines without zones", "--set insecure=true", "a1 b1 c1", false, "abc"},
+		{"three of four zones", "--set insecure=true,nodes.replicas=6,nodes.zones={b,c,d}", "a1 b1 c1 d1", true, "bbccdd"},
 	} {
 		pool, ctx := fmt.Sprint("pool", i), context.Background()
 		for name := range strings.FieldsSeq(tc.machines) {
@@ -44,8 +43,8 @@ profiles: [{plugins: {multiPoint: {disabled: [{name: VolumeBinding}, {name: Volu
 			machine.Spec.Taints = nil // the API server has marked it as not ready
 			must(w.api.CoreV1().Nodes().Update(ctx, machine, meta.UpdateOptions{}))
 		}
-		w.sh(fmt.Sprintf("set +B; helm install shop %sdeploy/helm/kvasir -n %s --create-namespace --set tls.enabled=false,nodes.nodeSelector.pool=%[2]s,orchestrators.nodeSelector.pool=none %s",
-			tc.chart, pool, tc.values))
+		w.sh(fmt.Sprintf("set +B; helm install shop deploy/helm/kvasir -n %s --create-namespace --set tls.enabled=false,nodes.nodeSelector.pool=%[1]s,orchestrators.nodeSelector.pool=none %[2]s",
+			pool, tc.values))
 		var got []byte
 		w.eventually(tc.name+": all nodes are placed", func() error {
 			got = nil
