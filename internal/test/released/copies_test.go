@@ -22,7 +22,7 @@ import (
 
 // A way copies namespace $FROM to $TO. Each cell, named SOURCE/VALUE/lasting or /expiring, is equal to its source unless it is refused.
 type way struct {
-	// script has commands of kvctl, with ; or | between them. One may begin with the commit of a release, or be a GET.
+	// script has commands of kvctl, with ; or | between them. One may be a GET, or cat of a file.
 	name, script string
 	refusals     []refusal
 }
@@ -57,7 +57,6 @@ func ways() (all []way) {
 		needsJSONL = refusal{"collection", "needs --format jsonl", theCells}
 		noMembers  = refusal{"collection", "lacks its members", theCells}
 		doesNotFit = refusal{"collection", "only into a conditional namespace with a partition rule", anyCells}
-		oldClient  = refusal{"collection", "upgrade kvctl", anyCells}
 		untyped    = refusal{"lookalike", "--labels-as-text", theCells}
 		labels     = refusal{"collection", "--labels-as-text", theCells}
 		noExpiries = refusal{"expiring|-ttl/", "the file does not say when", theExpiries}
@@ -79,29 +78,32 @@ func ways() (all []way) {
 	add("move by backup", readOnly+"backup create $DIR -n $TO; backup restore $DIR -n $TO --as $TO-new --conditional --partition prefix:-:1"+swapped)
 	add("move by export", readOnly+"namespace create $TO-new --redis; export -n $TO --format jsonl | import - -n $TO-new"+swapped)
 	add("link", "link add other -n $FROM --one-way; link rm other -n $FROM", refusal{"^redis", "partitions or collections", theCells})
-	// The one silent loss: this release writes no expiries, and the nodes cannot tell its export from a scan.
-	add("export by 242c3a7", create+"242c3a7 export -n $FROM --format jsonl"+imported, labels, untyped, refusal{noExpiries.cells, "", theExpiries})
+	// The one silent loss: this kvctl wrote no expiries, and nothing in the file shows that.
+	add("export by 242c3a7", create+"cat $OLD/242c3a7/$FROM/export.jsonl"+imported, labels, untyped, refusal{noExpiries.cells, "", theExpiries})
 	for _, old := range []string{"859895d", "019388e"} {
-		add("export by "+old, create+old+" export -n $FROM --format jsonl"+imported, labels, untyped)
+		add("export by "+old, create+"cat $OLD/"+old+"/$FROM/export.jsonl"+imported, labels, untyped)
 	}
-	add("export by dae2509", create+"dae2509 export -n $FROM --format jsonl"+imported, untyped)
+	add("export by dae2509", create+"cat $OLD/dae2509/$FROM/export.jsonl"+imported, untyped)
 	for _, old := range []string{"242c3a7", "859895d", "019388e", "dae2509"} {
-		add("scan by "+old, create+old+" scan -n $FROM -o json"+imported, labels, untyped)
+		add("scan by "+old, create+"cat $OLD/"+old+"/$FROM/scan.jsonl"+imported, labels, untyped)
 	}
-	const backup = " backup create $DIR -n $FROM; backup restore $DIR -n $FROM --as $TO"
 	for _, old := range []string{"859895d", "019388e"} {
-		add("backup by "+old, old+backup, oldClient, refusal{"^redis.*lookalike", "--labels keep", anyCells})
+		add("backup by "+old, "backup restore $OLD/"+old+"/$FROM/backup -n $FROM --as $TO", refusal{"collection|^redis.*lookalike", "--labels keep", anyCells})
 	}
-	add("backup by dae2509", "dae2509"+backup)
+	add("backup by dae2509", "backup restore $OLD/dae2509/$FROM/backup -n $FROM --as $TO")
 	// It is the last, because changes are archived once a minute.
 	return append(all, way{name: "archive", script: "backup restore $ARCHIVE -n $FROM --at latest --as $TO"})
 }
 
 // Whatever copies records is complete, or fails and says why. It never stores anything else.
+//
+// testdata/copies.tar.xz has what the kvctl of earlier commits made of the sources: COMMIT/SOURCE/export.jsonl from export --format jsonl,
+// scan.jsonl from scan -o json, and backup from backup create. So the values of the sources must not change.
 func TestCopies(t *testing.T) {
 	slow.Test(t)
 	here, other := startSite(t, 3), startSite(t, 1)
 	here.kvctl("context", "add", "other", "--endpoints", other.address(0))
+	old := unpack(t, "testdata", "copies.tar.xz")
 	backup, archive := t.TempDir(), filepath.Join(here.home, "archive")
 	for _, s := range sources {
 		here.kvctl(strings.Fields("namespace create " + s.name + " --feed 1h " + s.flags)...)
@@ -126,8 +128,8 @@ func TestCopies(t *testing.T) {
 				if w.name == "archive" {
 					here.await(t, "backup", "restore", archive, "-n", s.name, "--at", filled, "--prefix", "nothing", "--file", "-")
 				}
-				vars := map[string]string{"FROM": s.name, "TO": to, "KIND": s.flags, "DIR": t.TempDir(), "BACKUP": backup, "ARCHIVE": archive}
-				err := here.script(t, os.Expand(w.script, func(name string) string { return vars[name] }))
+				vars := map[string]string{"FROM": s.name, "TO": to, "KIND": s.flags, "DIR": t.TempDir(), "BACKUP": backup, "ARCHIVE": archive, "OLD": old}
+				err := here.script(os.Expand(w.script, func(name string) string { return vars[name] }))
 				w.check(t, s, err, want[s], contents(t, at.client, to))
 				_, _ = at.run(at.bin, "", "namespace", "drop", to, "--yes") // after a refusal there may be none
 			}
@@ -198,10 +200,8 @@ func (s *site) await(t *testing.T, args ...string) {
 	}
 }
 
-var commitForm = regexp.MustCompile(`^[0-9a-f]{7}$`)
-
 // script runs that of a way as a shell with errexit and pipefail would: an import also gets the output of a command that has failed.
-func (s *site) script(t *testing.T, script string) (failure error) {
+func (s *site) script(script string) (failure error) {
 	for pipe := range strings.SplitSeq(script, ";") {
 		out := ""
 		for command := range strings.SplitSeq(pipe, "|") {
@@ -209,8 +209,10 @@ func (s *site) script(t *testing.T, script string) (failure error) {
 			switch args := strings.Fields(command); {
 			case args[0] == "GET":
 				out, err = httpGet("http://" + s.address(5) + args[1])
-			case commitForm.MatchString(args[0]):
-				out, err = s.run(buildRelease(t, args[0]), out, args[1:]...)
+			case args[0] == "cat":
+				var content []byte
+				content, err = os.ReadFile(args[1])
+				out = string(content)
 			default:
 				out, err = s.run(s.bin, out, args...)
 			}

@@ -60,7 +60,7 @@ func redisCommands(lines, key string, i int) (all [][]string) {
 	return all
 }
 
-// farExpiry is the same in every run, so that the files in testdata/copies have the values of today's sources.
+// farExpiry is the same in every run, so that the files in testdata/copies.tar.xz have the values of today's sources.
 var farExpiry = time.Date(2100, time.January, 1, 0, 0, 0, 0, time.UTC)
 
 func (s source) fill(t *testing.T, c *client.Client) {
