@@ -52,7 +52,7 @@ quick-tests:
 
 # What is built comes first, side by side: one job uses the processors while another one downloads, and tests have fewer
 # compilers beside them.
-check: ## Run all tests and linters, also with real processes, earlier releases, other languages, the chart and the packages
+check: ## Run all tests and linters, also with real processes, the previous release, other languages, the chart and the packages
 	@$(MAKE) --no-print-directory -j 3 lint test-tools
 	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
 	@$(MAKE) --no-print-directory sim-disks sim FIRST=2 SEEDS=4 MINUTES=2
@@ -218,10 +218,6 @@ test-prometheus: ## Test the alerts and the dashboard with Prometheus and a real
 
 bench: $(if $(NAME),build) ## Run the measurement NAME; without it, list the measurements and their options
 	@GO="$(GO)" TAGS="$(TAGS)" BIN="$(abspath $(BIN))" internal/test/bench/run.sh $(NAME)
-
-# The names under which earlier releases had the measurements.
-bench-%:
-	@$(MAKE) --no-print-directory bench NAME=$*
 
 clean: ## Delete what was built
 	rm -rf $(BIN)

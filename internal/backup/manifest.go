@@ -22,7 +22,7 @@ type Manifest struct {
 	// Sent is how many bytes were written to the target for this backup. In the file, they are without the manifest.
 	Sent       int64       `json:"sent"`
 	Namespaces []Namespace `json:"namespaces"`
-	// Partial is true if somebody chose the namespaces, or with Incomplete. Earlier programs then take it for no backup of the cluster.
+	// Partial is true if somebody chose the namespaces, or with Incomplete.
 	Partial bool `json:"partial,omitempty"`
 	// Incomplete is true for a backup of the cluster that has Shortfalls.
 	Incomplete bool `json:"incomplete,omitempty"`

@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// Notes about backups that were read. They are not in backupsDir, where earlier versions expect nothing but backups.
+// Notes about backups that were read. They are not in backupsDir, which has nothing but backups.
 const (
 	// readDir has a file ID.NODE for each node that has read a backup back, and ID if kvctl has.
 	readDir = "read/"
@@ -202,7 +202,7 @@ func (r *Repository) Damaged(ctx context.Context, id string) (bool, error) {
 	return err == nil, err
 }
 
-// forgetNotes deletes the notes about backups that no longer exist. Earlier versions leave them when they delete a backup.
+// forgetNotes deletes the notes about backups that no longer exist.
 func (r *Repository) forgetNotes(ctx context.Context) error {
 	var notes []File
 	for _, dir := range []string{readDir, damagedDir} {

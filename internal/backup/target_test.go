@@ -193,7 +193,7 @@ func TestClocksApart(t *testing.T) {
 	}
 }
 
-// Earlier programs compare the clocks of two machines. If one of them takes a backup for dead, that backup fails.
+// If another program takes a backup for dead, that backup fails.
 func TestTakenForDead(t *testing.T) {
 	ctx, s3 := context.Background(), newFakeS3(t)
 	target := s3.open(t)

@@ -153,8 +153,6 @@ func (f *follower) swap(ctx context.Context, value string, required, optional []
 	})
 	if err == nil {
 		f.encoded = value
-	} else if strings.Contains(err.Error(), "command 1 is unknown") {
-		return nil, permanent{errors.New("the cluster runs an older version of Kvasir, which cannot follow: upgrade all of its nodes first")}
 	}
 	return replies, err
 }

@@ -233,7 +233,7 @@ func (c *Config) role() topology.Role {
 func (c Config) hash() uint64 {
 	c.Name, c.Zone, c.Region, c.DataDir = "", "", "", ""
 	c.RedisListen, c.HTTPListen, c.HTTPHosts = "", "", nil
-	c.ReadyWhen, c.OnRemoved = "", "" // they are about the supervisor, and older versions do not have them
+	c.ReadyWhen, c.OnRemoved = "", "" // they are about the supervisor
 	c.Listen, c.AdminListen, c.GossipListen, c.Advertise, c.AdminAdvertise, c.GossipAdvertise = "", "", "", "", "", ""
 	c.Orchestrators = slices.Sorted(slices.Values(c.Orchestrators))
 	if c.GossipKey != "" {

@@ -14,7 +14,6 @@ import (
 type RestoreFlags = restoreFlags
 
 var RestoreOvertaken = restoreOvertaken
-var UnorderedName = unorderedName
 var ParseMoment = parseMoment
 
 func DropReplaced(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, timeout time.Duration) error {

@@ -271,12 +271,6 @@ func partialName(p *backup.Point, name string, f *restoreFlags, order backup.Ord
 
 var orderTexts = []string{backup.ByKeys: " in order", backup.ByRing: " by the ring"}
 
-// unorderedName is the partialName of earlier versions. They did not store the parts in order, so backup.Plan cannot
-// tell what is missing in such a namespace.
-func unorderedName(p *backup.Point, name string, f *restoreFlags) string {
-	return backup.UnfinishedName(name, restoreText(p, name, f))
-}
-
 func restoreText(p *backup.Point, name string, f *restoreFlags) string {
 	text := fmt.Sprintf("%q %q %q %q %d", p.Backup.ID, p.Namespace.Name, name, f.prefix, f.n) + f.partition + f.labels
 	if f.conditional {
@@ -294,9 +288,6 @@ func (r *restore) partial(t *topology.Topology, name string, partitioned bool) (
 	best := r.from.BestOrder(r.point)
 	if partitioned { // neighbouring keys mostly share a vnode
 		best = backup.ByKeys
-	}
-	if earlier := unorderedName(r.point, name, r.restoreFlags); t.Namespace(earlier) != nil {
-		return earlier, best, false
 	}
 	for _, order := range []backup.Order{backup.ByRing, backup.ByKeys} {
 		if begun := partialName(r.point, name, r.restoreFlags, order); t.Namespace(begun) != nil {

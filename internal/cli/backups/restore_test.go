@@ -18,7 +18,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
-	"github.com/kvasirdb/kvasir/internal/cli/backups"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
@@ -74,30 +73,20 @@ func loseConnectionAfter(f *clitest.Cluster, requests int32) {
 	})
 }
 
-// The same command continues a restore that was interrupted, unless an earlier version began it.
+// The same command continues a restore that was interrupted.
 func TestRestoreContinues(t *testing.T) {
 	slow.Test(t)
-	for _, earlier := range []bool{false, true} {
-		t.Run(fmt.Sprintf("of an earlier version %t", earlier), func(t *testing.T) {
-			const records = 100_000
-			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
-				dir, m := backupOfOrders(t, f, records, 0)
-				if earlier {
-					f.Run("namespace", "create", backups.UnorderedName(backup.PointOf(m, m.Namespace("orders")), "orders", &backups.RestoreFlags{})).Want(t, 0)
-				}
-				loseConnectionAfter(f, 20) // four fifths of the records
-				f.Run("restore", dir, "-n", "orders").Want(t, 1, "the connection is lost", "run the restore again to continue")
-				f.Unaltered()
-				second := f.Run("restore", dir, "-n", "orders").Want(t, 0, "orders from backup "+m.ID)
-				if continued := strings.Contains(second.Stderr, "continuing from key") && strings.Contains(second.Stdout, "restored the rest"); continued == earlier {
-					t.Errorf("it continues: %t\n%s%s", continued, second.Stderr, second.Stdout)
-				}
-				if got := len(f.Records("orders")); got != records {
-					t.Errorf("%d of %d records are there", got, records)
-				}
-			})
-		})
-	}
+	const records = 100_000
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		dir, m := backupOfOrders(t, f, records, 0)
+		loseConnectionAfter(f, 20) // four fifths of the records
+		f.Run("restore", dir, "-n", "orders").Want(t, 1, "the connection is lost", "run the restore again to continue")
+		f.Unaltered()
+		f.Run("restore", dir, "-n", "orders").Want(t, 0, "orders from backup "+m.ID, "continuing from key", "restored the rest")
+		if got := len(f.Records("orders")); got != records {
+			t.Errorf("%d of %d records are there", got, records)
+		}
+	})
 }
 
 // A large namespace is sorted in temporary files where there can be some, and continues in the order in which it began.

@@ -67,7 +67,7 @@ func (d ConfigDir) KnownDevs() []string {
 	out := strings.Split(strings.TrimSuffix(string(b), "\n"), "\n")
 	out = slices.DeleteFunc(out, func(dir string) bool { return dir == "" })
 	if last, err := d.LastDev(); err == nil && !slices.Contains(out, last) {
-		out = append(out, last) // of an earlier version
+		out = append(out, last) // the file may be missing
 	}
 	slices.Reverse(out)
 	return out

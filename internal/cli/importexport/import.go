@@ -151,7 +151,6 @@ func importFile(
 			term.Warn("the keys go into namespace default, but Redis clients use namespace %s: to import them for these, add -n %[1]s", t.Database0())
 		}
 	}
-	im.usuallyExpire = ns == nil || ns.TTL > 0
 	if ns != nil && t.Formed() {
 		im.order = t.LoadOrder(ns)
 	}

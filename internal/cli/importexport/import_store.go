@@ -56,8 +56,6 @@ type importer struct {
 	flags     *importFlags
 	// fromRedis is set for a running one. namesKeys is set if the user cannot look lines up.
 	fromRedis, namesKeys bool
-	// usuallyExpire is set if the namespace has a default time to live.
-	usuallyExpire bool
 	// inexactExpiries is set once a node of the previous release has refused a point in time. It gets a time to live instead.
 	inexactExpiries atomic.Bool
 
@@ -370,7 +368,7 @@ func (im *importer) send(ctx context.Context, batch []item, attempts *client.Att
 	for i, it := range batch {
 		ops[i] = client.Operation{Key: it.Key, Value: it.Value}
 		switch {
-		case it.Never && im.usuallyExpire: // nodes of the first release refuse Never
+		case it.Never:
 			ops[i].TTL = client.Never
 		case !it.ExpiresAt.IsZero() && inexact:
 			ops[i].TTL = min(max(time.Millisecond, time.Until(it.ExpiresAt)), record.MaxTTL)

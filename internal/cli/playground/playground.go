@@ -61,8 +61,8 @@ func Create(ctx context.Context, cluster *connect.Connection, isDatabase0 bool) 
 	}
 }
 
-// Original reports whether a namespace is the playground that kvctl dev has created. The topology has no field for that, because
-// older versions would not keep it. So it is recognized as the first namespace that was added to a cluster on one machine, with
+// Original reports whether a namespace is the playground that kvctl dev has created. The topology has no field for that.
+// So it is recognized as the first namespace that was added to a cluster on one machine, with
 // the name and the settings that Create gives it.
 func Original(t *topology.Topology, ns *topology.Namespace) bool {
 	const last = database0.ID + 1 // the cluster may have been founded with a database 0

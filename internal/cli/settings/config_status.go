@@ -31,7 +31,7 @@ const (
 func settingsState(n *view.Node, v clusterstate.SettingsVersion) string {
 	switch {
 	case n.Status.GetSettingsHash() == 0:
-		return unknownSettings // it never answered, or runs an older version
+		return unknownSettings // it never answered
 	case n.Status.GetEpoch() < v.Epoch:
 		return lagsSettings
 	case n.Status.GetSettingsHash() != v.Settings.Hash():

@@ -68,7 +68,7 @@ func QuorumFlag(target *string) pflag.Value {
 		if err == nil && spec.IsZero() {
 			err = errors.New("want a count (2), a percentage (40%), one, quorum or all")
 		}
-		return spec.String(), err // earlier versions of the cluster read only this form
+		return spec.String(), err
 	})
 }
 

@@ -365,9 +365,7 @@ func Join(a, b []byte) ([]byte, error) {
 // MaxTTL is the longest time to live. A later expiry has to be given as a moment.
 const MaxTTL = 100 * 365 * 24 * time.Hour
 
-// NeverExpires is the ttl_ms of a value that is stored for ever, even if the namespace has a default. It is
-// no field of its own because nodes of older versions would ignore a field that they do not know, and use
-// the default. They refuse a number as large as this one.
+// NeverExpires is the ttl_ms of a value that is stored for ever, even if the namespace has a default.
 const NeverExpires = math.MaxUint64
 
 // KeepsExpiry is the ttl_ms of a put that leaves the expiry of the key as it is. Only conditional namespaces support it.

@@ -9,8 +9,7 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-// Availability says what a node can do for requests at present, by its health and its status. A node
-// whose older software does not report a limitation is assumed not to have it.
+// Availability says what a node can do for requests at present, by its health and its status.
 type Availability struct {
 	// Down is the reason why the node serves no requests at all, or "".
 	Down string

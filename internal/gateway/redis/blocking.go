@@ -126,7 +126,7 @@ func (s *Server) probeKeys(ctx context.Context, namespace string, keys [][]byte)
 	for i, k := range p.Awaits {
 		if i < len(states) {
 			s.waiters.Found(k, states[i])
-		} else { // an older node cannot probe, for example
+		} else { // the probe has failed, or the namespace has no partitions
 			s.waiters.Wake(k)
 		}
 	}

@@ -215,8 +215,8 @@ func (k *keyChange) setCondition(when *kvv1.Condition) error {
 // maxRequestID is how many bytes the identifier of a request may have.
 const maxRequestID = 64
 
-// contents returns a hash of what a request asks for. It has the time to live and not the moment of the expiry, which nodes
-// of older versions do not know: one of them may get the next attempt.
+// contents returns a hash of what a request asks for. It has the time to live and not the moment of the expiry, because
+// the hash is stored with the record, and a repeat must have the same one after an upgrade.
 func contents(of mutation, c caspaxos.Change) uint32 {
 	b := []byte{byte(of.verb), byte(c.When)}
 	asked := []uint64{uint64(c.Version.Time), c.Version.Incarnation, uint64(of.by), of.ttlMillis}

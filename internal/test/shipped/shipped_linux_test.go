@@ -43,7 +43,7 @@ func TestUnits(t *testing.T) {
 
 	// People keep units that they have copied, and tighten them.
 	for i, unit := range []string{
-		output(t, "git", "show", "dae25091:deploy/systemd/kvnode.service"),
+		"SystemCallFilter=@system-service",
 		"SystemCallFilter=@system-service cachestat\nSystemCallFilter=~@aio",
 		unit + "SystemCallFilter=~io_getevents",
 	} {

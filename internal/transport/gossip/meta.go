@@ -55,8 +55,9 @@ func decodeMeta(b []byte) (Meta, error) {
 		}
 		*field, b = v, b[n:]
 	}
-	if len(b) > 0 { // older software has no flags
-		m.Full = b[0]&flagFull != 0
+	if len(b) == 0 {
+		return Meta{}, errBadMeta
 	}
+	m.Full = b[0]&flagFull != 0
 	return m, nil
 }

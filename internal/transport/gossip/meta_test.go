@@ -26,10 +26,7 @@ func TestMeta(t *testing.T) {
 			t.Errorf("%s is %+v, %v, want %+v", tc.want, got, err, tc.meta)
 		}
 	}
-	if got, err := decodeMeta([]byte("\x01\x02\x11\x07")); err != nil || got != (Meta{Incarnation: 17, Epoch: 7, State: 2}) {
-		t.Errorf("of older software: %+v, %v", got, err)
-	}
-	for _, bad := range []string{"", "\x01", "\x01\x02", "\x01\x02\x11", "\x01\x02\x11\x80", "\x01\x02\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"} {
+	for _, bad := range []string{"", "\x01", "\x01\x02", "\x01\x02\x11", "\x01\x02\x11\x80", "\x01\x02\x11\x07", "\x01\x02\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"} {
 		if _, err := decodeMeta([]byte(bad)); !errors.Is(err, errBadMeta) {
 			t.Errorf("%q: %v", bad, err)
 		}

@@ -601,7 +601,7 @@ type Condition_Version struct {
 }
 
 type Condition_Unchanged struct {
-	// Nothing about the record has changed. Nodes of older versions refuse it.
+	// Nothing about the record has changed.
 	Unchanged *Unchanged `protobuf:"bytes,4,opt,name=unchanged,proto3,oneof"`
 }
 
@@ -744,7 +744,7 @@ type PutRequest struct {
 	WriteQuorum string                 `protobuf:"bytes,4,opt,name=write_quorum,json=writeQuorum,proto3" json:"write_quorum,omitempty"`
 	// Time to live in milliseconds. 0 means the default of the namespace, and 2^64-1 that the value
 	// never expires. In conditional namespaces, 2^64-2 means that the value expires when the present
-	// one would have; if there is none, it counts as 0. Nodes of older versions refuse both.
+	// one would have; if there is none, it counts as 0.
 	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// The greatest timestamp of a version that the client has seen. The write gets a greater one.
 	Token     uint64     `protobuf:"fixed64,6,opt,name=token,proto3" json:"token,omitempty"`
@@ -753,7 +753,6 @@ type PutRequest struct {
 	Condition *Condition `protobuf:"bytes,9,opt,name=condition,proto3" json:"condition,omitempty"`
 	Attempt   *Attempt   `protobuf:"bytes,10,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// When the value expires, in milliseconds since 1970; it counts instead of ttl_ms. 0: ttl_ms counts.
-	// Nodes of older versions ignore it, so ttl_ms should say nearly the same.
 	ExpiresAtMs uint64 `protobuf:"varint,11,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
 	// since and again let a client send a write to a plain namespace several times, so that it takes
 	// effect once. since is the same in all attempts, and each gets a greater timestamp. It should be the
@@ -2446,8 +2445,7 @@ type ScanRequest struct {
 	ReadRepair  ReadRepair `protobuf:"varint,8,opt,name=read_repair,json=readRepair,proto3,enum=kvasir.kv.v1.ReadRepair" json:"read_repair,omitempty"`
 	Token       uint64     `protobuf:"fixed64,9,opt,name=token,proto3" json:"token,omitempty"`
 	Epoch       uint64     `protobuf:"fixed64,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The key before which the scan ends. Empty means no end. Nodes of older versions ignore it, so a
-	// client must drop the records from this key on.
+	// The key before which the scan ends. Empty means no end.
 	End []byte `protobuf:"bytes,11,opt,name=end,proto3" json:"end,omitempty"`
 	// Lets the pages of a long scan grow beyond 10,000 records, the most that a batch may have, and
 	// beyond 1 MiB. That is faster.
@@ -2459,10 +2457,10 @@ type ScanRequest struct {
 	// A collection of Redis is returned with its type, and a label such as "(list of 3)" in the place of
 	// the value. Without labels, raw and keys_only, a page with a collection fails with WRONG_TYPE.
 	Labels bool `protobuf:"varint,15,opt,name=labels,proto3" json:"labels,omitempty"`
-	// Conditional namespaces and nodes of older versions ignore it.
+	// Conditional namespaces ignore it.
 	Fallback Fallback `protobuf:"varint,16,opt,name=fallback,proto3,enum=kvasir.kv.v1.Fallback" json:"fallback,omitempty"`
 	// Small pages, each of a few vnodes, which delay other requests less. The keys are then in order
-	// only within a partition. Nodes of older versions ignore it.
+	// only within a partition.
 	ByVnodes      bool `protobuf:"varint,17,opt,name=by_vnodes,json=byVnodes,proto3" json:"by_vnodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
