@@ -92,7 +92,7 @@ func (meantFor) RequireTransportSecurity() bool { return false }
 
 func (p *peer) getReport(ctx context.Context, conn *grpc.ClientConn) (*replicav1.LinkReport, error) {
 	resp, err := replicav1.NewClusterLinkServiceClient(conn).GetReport(ctx, &replicav1.GetReportRequest{Namespace: p.link.Namespace, Link: p.link.ID})
-	if r := resp.GetReport(); err == nil && (r == nil || r.ClusterId != "" && r.ClusterId != p.link.Peer) {
+	if r := resp.GetReport(); err == nil && r.GetClusterId() != p.link.Peer {
 		return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "the report is not from cluster %s", p.link.Peer)
 	}
 	return resp.GetReport(), err
@@ -193,7 +193,7 @@ func (p *peer) explain(err error) (problem string, cut bool) {
 	case e.Reason == kverror.ReasonLinked:
 		return fmt.Sprintf("in %s, %s%s", l.Name, e.Message, resetAdvice(l)), false
 	case e.Code == codes.Unimplemented:
-		return l.Name + " runs a version without links: upgrade it", false
+		return fmt.Sprintf("no node answers at the endpoints of %s (%s): put addresses of its nodes into its context, and run kvctl link add again", l.Name, l.Route.Endpoints), false
 	case unanswered(e) && e.Unconnected && !strings.Contains(e.Message, kverror.Silence("")):
 		return fmt.Sprintf("%s does not answer at %s: %s", l.Name, l.Route.Endpoints, e.Message), true
 	case unanswered(e):
