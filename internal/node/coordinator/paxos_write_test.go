@@ -22,6 +22,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 func (w waiting) Increment(ctx context.Context, r *kvv1.IncrementRequest) (*kvv1.IncrementResponse, error) {
@@ -158,6 +159,19 @@ func TestConditionsNeedAConditionalNamespace(t *testing.T) {
 		if _, err = c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{Key: []byte("k"), Attempt: once, Epoch: 1}); err != nil {
 			t.Error(err)
 		}
+	})
+}
+
+func TestIdentifierForANamespaceThatTheNodeHasNotHeardOf(t *testing.T) {
+	run(t, 3, nil, func(t *testing.T, c *cluster) {
+		ns, _, err := c.state.Topology.NewNamespace("new", topology.NamespaceSettings{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.apply(&topologyv1.Mutation{Kind: &topologyv1.Mutation_CreateNamespace{CreateNamespace: &topologyv1.CreateNamespace{Namespace: ns.Proto()}}})
+		once := &kvv1.Attempt{RequestId: []byte("once"), Since: uint64(hlc.At(time.Now().UnixMilli()))}
+		_, err = c.nodes[0].coord.Put(context.Background(), &kvv1.PutRequest{Namespace: "new", Key: []byte("k"), Attempt: once})
+		wantError(t, err, codes.FailedPrecondition, kverror.ReasonNotConditional)
 	})
 }
 

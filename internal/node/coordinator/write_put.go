@@ -74,6 +74,7 @@ type writeMessage interface {
 	GetKey() []byte
 	GetWriteQuorum() string
 	GetTrace() bool
+	GetAttempt() *kvv1.Attempt
 }
 
 // writeRequest is a client's put or delete of one key, or its change of a TTL.
@@ -102,6 +103,9 @@ func (w *writeRequest) execute(a *admission) error {
 	}
 	if ns.Conditional { // it was converted during a hold, or this node has only just heard of it
 		return errConverted
+	}
+	if wantsOnce(w.GetAttempt(), w.GetEpoch(), ns) { // this node has only just heard of the namespace
+		return kverror.AsError(t.ErrNotConditional(ns.Name))
 	}
 	if err := checkWrite(w.GetKey(), w.value, w.ttlMillis, t, ns); err != nil {
 		return err
