@@ -3,9 +3,7 @@ package client
 import (
 	"bytes"
 	"errors"
-	"time"
 
-	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -34,9 +32,6 @@ func newBatch(ops []Operation, conditional bool, epoch uint64, earlier *Attempts
 	}
 	b := &batch{results: make([]Result, len(ops)), maybeDone: make([]bool, len(ops)), attempts: earlier}
 	for i, op := range ops {
-		if !op.ExpiresAt.IsZero() && !op.Delete { // as in Put, for nodes that ignore the point in time
-			op.TTL = min(max(time.Until(op.ExpiresAt), time.Millisecond), record.MaxTTL)
-		}
 		b.wire = append(b.wire, op.proto())
 		b.pending = append(b.pending, i)
 	}
@@ -53,11 +48,6 @@ func (op Operation) proto() *kvv1.BatchOperation {
 		m.Increment = new(op.By)
 	}
 	return m
-}
-
-// onlyForCommit reports whether an operation has something that nodes of older versions would ignore in a batch.
-func (op Operation) onlyForCommit() bool {
-	return op.Check || op.Increment || op.Append
 }
 
 // condition returns the condition of an operation.
@@ -88,6 +78,7 @@ func (b *batch) message(token uint64) (ops []*kvv1.BatchOperation) {
 		if at := b.attempts.named[i]; at != nil { // what was sent must not change
 			op = &kvv1.BatchOperation{
 				Key: op.Key, Value: op.Value, Delete: op.Delete, TtlMs: op.TtlMs, ExpiresAtMs: op.ExpiresAtMs, Condition: op.Condition, Attempt: at.proto(token),
+				Check: op.Check, Increment: op.Increment, Append: op.Append, // the node refuses these
 			}
 		}
 		ops = append(ops, op)

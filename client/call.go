@@ -6,14 +6,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
-	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -103,7 +100,7 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 				}
 				return answered{}, err
 			}
-			e := olderSoftware(kverror.AsError(err), address).WordedFor(c.view.Load().topology)
+			e := kverror.AsError(err).WordedFor(c.view.Load().topology)
 			c.avoid(address, e)
 			m := req.classify(e)
 			if next = m.next; next == failDefinitively {
@@ -287,24 +284,6 @@ func (f *failures) timedOut(ctx context.Context) error {
 		return publicError(e, f.address, f.maybeDone, context.Canceled)
 	}
 	return publicError(e, f.address, f.maybeDone, ErrTimeout, context.DeadlineExceeded)
-}
-
-// olderSoftware returns what a refusal means if it came from a node of an older version, or the refusal itself. While a cluster
-// is being upgraded, other nodes may already support the request.
-func olderSoftware(e *kverror.Error, address string) *kverror.Error {
-	switch {
-	case e.Reason == kverror.ReasonUnknownOperation:
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-			"the node at %s runs an older version of Kvasir, which does not know this operation: upgrade it first", address)
-	// Only older versions refuse NeverExpires, and only their message says which number they refused.
-	case e.Code == codes.InvalidArgument && e.Details["field"] == "ttl_ms" && strings.Contains(e.Message, strconv.FormatUint(record.NeverExpires, 10)):
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-			"the node at %s runs an older version of Kvasir, which cannot store a value for ever in a namespace with a default TTL: upgrade it first", address)
-	case e.Code == codes.InvalidArgument && e.Details["field"] == "ttl_ms" && strings.Contains(e.Message, strconv.FormatUint(record.KeepsExpiry, 10)):
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-			"the node at %s runs an older version of Kvasir, which cannot leave the expiry of a key as it is: upgrade it first", address)
-	}
-	return e
 }
 
 // resent returns how many bytes a retry after a failure sends again. A large request that was refused as overload had not

@@ -338,23 +338,6 @@ func (c *Client) refresh(address string) {
 	})
 }
 
-// update asks one node after the other for the topology, until one answers, and returns it.
-func (c *Client) update(ctx context.Context) (*topology.Topology, error) {
-	var failure error
-	for _, address := range c.watchable(rand.IntN(1 << 16)) {
-		t, err := c.topologies.Fetch(ctx, address, c.view.Load().topology)
-		if err == nil {
-			c.advance(t, nil)
-			return t, nil
-		}
-		failure = publicError(kverror.AsError(err), address, false)
-		if ctx.Err() != nil {
-			break
-		}
-	}
-	return nil, failure
-}
-
 // link returns the link to an address. It makes one if there is none.
 func (c *Client) link(address string) (*link, error) {
 	if l := c.known(address); l != nil {
@@ -398,6 +381,5 @@ func (c *Client) known(address string) *link {
 
 // unimplemented reports whether an error came from a process that serves no keys, such as an orchestrator.
 func unimplemented(err error) bool {
-	e := kverror.AsError(err)
-	return e.Code == codes.Unimplemented && e.Reason != kverror.ReasonUnknownOperation || errors.Is(err, grpc.ErrServerStopped)
+	return kverror.AsError(err).Code == codes.Unimplemented || errors.Is(err, grpc.ErrServerStopped)
 }

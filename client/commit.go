@@ -52,14 +52,8 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 	}
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
-	if err := c.needConditional(ctx, cc.namespace); err != nil {
-		return Committed{}, err
-	}
 	for age := cc.age; ; {
-		at, err := c.newAttempt(ctx, cc)
-		if err != nil {
-			return Committed{}, err
-		}
+		at := c.newAttempt(cc)
 		at = cmp.Or(at, newAttempt(c.view.Load().topology.Epoch)) // as in change
 		a, err := c.do(ctx, request{
 			key: wire[0].Key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, bytes: size, attempt: at, transaction: true,

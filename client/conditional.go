@@ -9,7 +9,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -40,48 +39,32 @@ func (c *Client) mayBeConditional(cc *callConfig) (bool, uint64) {
 	return ns == nil || ns.Conditional, t.Epoch
 }
 
-// newAttempt returns nil for namespaces that are not conditional, and an error if the call needs one that is.
-func (c *Client) newAttempt(ctx context.Context, cc *callConfig) (*attempt, error) {
-	if cc.condition != nil || cc.requestID != "" {
-		if err := c.needConditional(ctx, cc.namespace); err != nil {
-			return nil, err
-		}
-	}
-	conditional, epoch := c.mayBeConditional(cc)
-	if !conditional || !cc.startBy.IsZero() { // an identifier would lift the limit, and the user's next attempt would not have it
-		return nil, nil
-	}
-	at := newAttempt(epoch)
-	if cc.requestID != "" {
-		// An earlier call may have been the first one.
-		first := c.view.Load().topology.Settings.TimeAhead.Before(cc.first.UnixMilli())
-		at.id, at.since, at.again, at.own = []byte(cc.requestID), uint64(hlc.At(first)), true, true
-	}
-	return at, nil
-}
-
-// needConditional returns an error unless a namespace is conditional. Nodes of the first release ignore conditions and
-// identifiers, and would write. They know no conditional namespaces, so a topology that has one comes from a cluster without
-// such nodes. If the client's topology does not have it, a node is asked for a newer one.
-func (c *Client) needConditional(ctx context.Context, name string) error {
-	if ns := c.view.Load().topology.Namespace(name); ns != nil && ns.Conditional {
+// newAttempt returns the attempt of a write, or nil if the write needs no identifier. The node refuses what its namespace does not support.
+func (c *Client) newAttempt(cc *callConfig) *attempt {
+	if !cc.startBy.IsZero() { // an identifier would lift the limit, and the user's next attempt would not have it
 		return nil
 	}
-	ctx, cancel := c.withDeadline(ctx)
-	defer cancel()
-	t, err := c.update(ctx)
-	if err != nil {
-		return err
+	if cc.requestID != "" {
+		return c.ownAttempt(cc)
 	}
-	switch ns := t.Namespace(name); {
-	case ns == nil && t.Partial:
-		return nil // the node knows whether the namespace is missing, or only this user's right to it
-	case ns == nil:
-		return publicError(kverror.AsError(topology.ErrNamespaceNotFound(name)), "", false)
-	case !ns.Conditional:
-		return publicError(kverror.AsError(t.ErrNotConditional(name)), "", false)
+	conditional, epoch := c.mayBeConditional(cc)
+	if !conditional && cc.condition == nil {
+		return nil
 	}
-	return nil
+	return newAttempt(epoch)
+}
+
+// ownAttempt returns the attempt of a write with the option RequestID. An earlier call may have been the first attempt.
+func (c *Client) ownAttempt(cc *callConfig) *attempt {
+	t := c.view.Load().topology
+	first := t.Settings.TimeAhead.Before(cc.first.UnixMilli())
+	at := &attempt{id: []byte(cc.requestID), since: uint64(hlc.At(first)), again: true, own: true}
+	// The caller relies on the identifier, so a plain namespace must refuse it. A node ignores the identifier of a request whose epoch
+	// is older than the namespace, but never that of a request without an epoch.
+	if ns := t.Namespace(cc.namespace); ns != nil && ns.Conditional {
+		at.epoch = t.Epoch
+	}
+	return at
 }
 
 // proto returns the attempt as it is sent next. token is the latest timestamp that the client knows.
@@ -146,10 +129,7 @@ func (c *Client) change(ctx context.Context, method string, can optionSet, key [
 		return answered{}, err
 	}
 	key = bytes.Clone(key) // as in Put
-	at, err := c.newAttempt(ctx, cc)
-	if err != nil {
-		return answered{}, err
-	}
+	at := c.newAttempt(cc)
 	if at == nil && identified && cc.startBy.IsZero() { // the cluster says what is wrong, or knows a newer namespace
 		at = newAttempt(c.view.Load().topology.Epoch)
 	}

@@ -124,6 +124,38 @@ func TestRequestIDNeedsAConditionalNamespace(t *testing.T) {
 	})
 }
 
+// That also holds if the client has not heard of the namespace yet.
+func TestRequestIDInANewPlainNamespace(t *testing.T) {
+	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		const host = "10.0.2.99"
+		c, err := client.New(t.Context(), w.Endpoints(), client.WithDialer(w.Net.Dialer(host)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		nodes := []string{w.Host("node1"), w.Host("node2"), w.Host("node3")}
+		for _, n := range nodes {
+			w.Net.Cut(n, host)
+		}
+		if _, err = w.Control("orch1").CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{Name: "new"}); err != nil {
+			t.Fatal(err)
+		}
+		written := make(chan error, 1)
+		go func() {
+			_, err := c.Put(t.Context(), []byte("k"), nil, client.Namespace("new"), client.RequestID("once", time.Now()))
+			written <- err
+		}()
+		time.Sleep(200 * time.Millisecond)
+		for _, n := range nodes {
+			w.Net.Heal(n, host)
+		}
+		err = <-written
+		if e, ok := errors.AsType[*client.Error](err); !ok || e.Reason != "NOT_CONDITIONAL" {
+			t.Errorf("put with an identifier: %v", err)
+		}
+	})
+}
+
 // An identifier is for one write, and these make several.
 func TestRequestIDIsForOneWrite(t *testing.T) {
 	accounts(t, func(t *testing.T, c *client.Client, in client.CallOption) {
@@ -158,6 +190,12 @@ func TestConditionsOfABatch(t *testing.T) {
 		for _, no := range []client.CallOption{client.IfPresent(), client.RequestID("once", time.Now())} {
 			if _, err := c.Batch(t.Context(), []client.Operation{{Key: []byte("k")}}, in, no); !errors.Is(err, client.ErrInvalidArgument) {
 				t.Errorf("a batch with an option for single writes: %v", err)
+			}
+		}
+		k := []byte("k")
+		for _, no := range []client.Operation{{Key: k, Check: true, If: client.IfAbsent()}, {Key: k, Increment: true}, {Key: k, Append: true}} {
+			if _, err := c.Batch(t.Context(), []client.Operation{no}, in); !errors.Is(err, client.ErrInvalidArgument) {
+				t.Errorf("a batch with an operation for Commit: %v", err)
 			}
 		}
 		if _, err := c.Get(t.Context(), []byte("k"), in); !errors.Is(err, client.ErrNotFound) {

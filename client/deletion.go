@@ -1,7 +1,6 @@
 package client
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -102,14 +101,4 @@ func (c *Client) deleteRecords(ctx context.Context, records []Record, opts []Cal
 		}
 	}
 	return deleted, err
-}
-
-// within returns the records whose keys are before end, and whether these are all of them.
-func within(records []Record, end []byte) (_ []Record, all bool) {
-	for i, rec := range records {
-		if len(end) > 0 && bytes.Compare(rec.Key, end) >= 0 {
-			return records[:i], false
-		}
-	}
-	return records, true
 }

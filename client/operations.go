@@ -27,7 +27,7 @@ func (c *Client) config(method string, can optionSet, opts []CallOption) (*callC
 	}
 	cc.namespace = cmp.Or(cc.namespace, topology.DefaultNamespace)
 	if !cc.expiresAt.IsZero() {
-		// Nodes of older versions use the time to live. It must be the same for all repetitions of a write.
+		// Increments and appends have only a time to live. It must be the same for all repetitions of a write.
 		from := cc.first
 		if from.IsZero() {
 			from = time.Now()
@@ -81,10 +81,7 @@ func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption)
 		return Receipt{}, err
 	}
 	key, value = bytes.Clone(key), bytes.Clone(value) // it may still be sent after Put has returned
-	at, err := c.newAttempt(ctx, cc)
-	if err != nil {
-		return Receipt{}, err
-	}
+	at := c.newAttempt(cc)
 	a, err := c.do(ctx, request{
 		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: len(value), attempt: at, tries: &cc.tries, startBy: cc.startBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
@@ -192,18 +189,9 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 		return nil, err
 	}
 	for i, op := range ops {
-		e := op.check()
-		if op.onlyForCommit() {
-			e = invalid("operations", "a batch has only puts and deletes: use Commit")
-		}
-		if e != nil {
+		if e := op.check(); e != nil {
 			e.Details["operation"] = strconv.Itoa(i)
 			return nil, e
-		}
-	}
-	if slices.ContainsFunc(ops, func(op Operation) bool { return op.If != nil }) {
-		if err := c.needConditional(ctx, cc.namespace); err != nil {
-			return nil, err
 		}
 	}
 	conditional, epoch := c.mayBeConditional(cc)
@@ -333,12 +321,8 @@ func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large boo
 	if r.Limit < 0 {
 		return nil, nil, fmt.Errorf("%w: limit is %d: want 0 (all) or more", ErrInvalidArgument, r.Limit)
 	}
-	key, err := c.partitionOf(ctx, cc, r)
-	if err != nil {
-		return nil, nil, err
-	}
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: true,
+		key: c.partitionOf(cc.namespace, r), namespace: cc.namespace, retry: true,
 		make: func(epoch, clientToken uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
 				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume, Fallback: kvv1.Fallback(cc.fallback),
@@ -355,12 +339,8 @@ func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large boo
 	for _, rec := range s.GetRecords() {
 		records = append(records, Record{
 			Key: rec.GetKey(), Value: rec.GetValue(), Version: versionFromProto(rec.GetVersion()), ExpiresAt: expiry(rec.GetExpiresAtMs()),
-			Type: c.typeOf(cc.namespace, cc.raw, rec.GetType(), rec.GetValue()),
+			Type: collectionType(rec.GetType()),
 		})
-	}
-	records, all := within(records, r.End)
-	if !all {
-		return records, nil, nil // from a node of an older version, which ignores End
 	}
 	return records, s.GetResumeToken(), nil
 }

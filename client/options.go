@@ -125,7 +125,7 @@ func W(q string) CallOption { return func(c *callConfig) { c.w = c.quorum(q) } }
 // R sets how many replicas a read asks, written like the argument of W.
 func R(q string) CallOption { return func(c *callConfig) { c.r = c.quorum(q) } }
 
-// quorum returns a quorum in the form that nodes of all versions read.
+// quorum checks a quorum, and returns its canonical form.
 func (c *callConfig) quorum(q string) string {
 	spec, err := quorum.Parse(q)
 	if err != nil && c.err == nil {
@@ -164,7 +164,7 @@ const (
 	FallbackReachable = Fallback(kvv1.Fallback_FALLBACK_REACHABLE)
 )
 
-// ScanFallback sets the fallback of Scan and ScanPage. Conditional namespaces and nodes of older versions ignore it.
+// ScanFallback sets the fallback of Scan and ScanPage. Conditional namespaces ignore it.
 func ScanFallback(f Fallback) CallOption { return func(c *callConfig) { c.fallback = f } }
 
 // Never is the time to live of a value that does not expire, even if the namespace has a default. It can be used

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -157,14 +156,4 @@ func (c *Client) GetWithinNode(ctx context.Context, keys [][]byte, got func(i in
 			got(i, value, err)
 		}
 	}
-}
-
-// DialWithinNode returns a connection to a node, which the caller must close, and the identifier of the cluster. Consecutive turns lead
-// to all nodes and endpoints, the healthy nodes first.
-//
-// Deprecated: a process of another cluster may answer on the connection.
-func (c *Client) DialWithinNode(turn int) (_ *grpc.ClientConn, cluster string, _ error) {
-	addresses := c.addressesOf(0, func(n *topology.Node) bool { return n.Role != topology.Reporting })
-	conn, err := c.router.Transport().NewConn(addresses[turn%len(addresses)])
-	return conn, c.view.Load().topology.ClusterID, err
 }

@@ -13,16 +13,7 @@ import (
 // with their pages. That form may change.
 func Raw() CallOption { return func(c *callConfig) { c.raw, c.watch.raw = true, true } }
 
-// typeOf returns Record.Type, given the type that a node has sent. An older node sends none, so what looks like a label counts as one.
-func (c *Client) typeOf(namespace string, raw bool, sent string, value []byte) string {
-	if sent == "" && !raw && partition.MayBeLabel(value) {
-		if ns := c.view.Load().topology.Namespace(namespace); ns == nil || ns.HasHeads() {
-			return partition.LabelType(value)
-		}
-	}
-	return collectionType(sent)
-}
-
+// collectionType returns Record.Type, given the type that a node has sent.
 func collectionType(sent string) string {
 	if sent == partition.PlainType {
 		return ""

@@ -97,7 +97,7 @@ func (c *Client) ReportRows(ctx context.Context, r Report, rows RowOptions, opts
 				return
 			}
 			rec := Record{Key: row.GetKey(), Value: row.GetValue(), Version: versionFromProto(row.GetVersion()), ExpiresAt: expiry(row.GetExpiresAtMs())}
-			rec.Type = c.typeOf(run.namespace, false, row.GetType(), rec.Value)
+			rec.Type = collectionType(row.GetType())
 			if !yield(rec, nil) {
 				return
 			}
@@ -218,15 +218,14 @@ func (r *Report) query() (*kvv1.ReportQuery, error) {
 
 // reportRun is a report under way.
 type reportRun struct {
-	client    *Client
-	asked     context.Context // of the caller
-	ctx       context.Context // it ends with asked, with the client, and when a node is silent
-	cancel    context.CancelFunc
-	silence   time.Duration
-	namespace string
-	report    Report
-	parts     []*reportPart
-	stats     ReportStats
+	client  *Client
+	asked   context.Context // of the caller
+	ctx     context.Context // it ends with asked, with the client, and when a node is silent
+	cancel  context.CancelFunc
+	silence time.Duration
+	report  Report
+	parts   []*reportPart
+	stats   ReportStats
 }
 
 // reportPart is the part of a report that one node answers.
@@ -309,7 +308,7 @@ func (c *Client) tryReport(ctx context.Context, r Report, q *kvv1.ReportQuery, n
 	if err != nil {
 		return nil, "", err
 	}
-	run := &reportRun{client: c, asked: ctx, silence: c.cfg.timeout, namespace: namespace, report: r, parts: parts, stats: ReportStats{Nodes: len(parts), InSync: true}}
+	run := &reportRun{client: c, asked: ctx, silence: c.cfg.timeout, report: r, parts: parts, stats: ReportStats{Nodes: len(parts), InSync: true}}
 	var cancel context.CancelFunc
 	run.ctx, cancel = context.WithCancel(rpc.MeantFor(ctx, c.view.Load().topology.ClusterID))
 	forget := context.AfterFunc(c.run, cancel) // closing the client ends the report

@@ -100,7 +100,6 @@ func Until(t time.Time) CallOption { return func(c *callConfig) { c.watch.until 
 
 // Peek is for a watch with Until, after the writers have stopped. It then ends at once instead of after 5 s, without a watermark. It delivers
 // each key that has had an acknowledged write, and perhaps others, as Stored and WithoutValue, in any order: read them to see what they are.
-// Nodes that cannot peek deliver the changes as usual.
 func Peek() CallOption { return func(c *callConfig) { c.watch.peek = true } }
 
 // InOrder makes a watch deliver every write, overwritten ones included, in the order of their times over all keys. Each comes
@@ -185,7 +184,7 @@ const defaultMaxDelivered = 1 << 20
 
 // run asks one node after the other.
 func (w *watch) run(ctx context.Context) error {
-	c, pause, unknown := w.client, minBackoff, 0
+	c, pause := w.client, minBackoff
 	for turn := rand.IntN(1 << 16); ; turn++ {
 		addresses := c.addressesOf(turn, func(n *topology.Node) bool { return n.Role != topology.Reporting })
 		address := addresses[0]
@@ -201,16 +200,13 @@ func (w *watch) run(ctx context.Context) error {
 		case c.run.Err() != nil:
 			return ErrClosed
 		case heard:
-			pause, unknown = minBackoff, 0
+			pause = minBackoff
 		}
 		e := kverror.AsError(err)
-		if e.Code == codes.Unimplemented {
-			if unknown++; unknown > 2*len(addresses) {
-				return publicError(kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "the nodes run a version of Kvasir without watches: upgrade them"), address, false)
-			}
-		} else if endsWatch(e) || w.torn {
+		if endsWatch(e) || w.torn {
 			return publicError(e, address, false)
-		} else if w.interrupted != nil {
+		}
+		if w.interrupted != nil {
 			w.interrupted(publicError(e, address, false))
 		}
 		select {
@@ -336,9 +332,7 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 		}
 	}
 	for _, pb := range resp.GetChanges() {
-		change := changeFromProto(pb)
-		change.Type = w.client.typeOf(w.namespace, w.raw, pb.GetType(), change.Value)
-		if !w.deliverChange(change) {
+		if !w.deliverChange(changeFromProto(pb)) {
 			return false
 		}
 	}
@@ -411,6 +405,7 @@ func changeFromProto(pb *kvv1.Change) Change {
 	c := Change{
 		Kind: Stored, Key: pb.GetKey(), Value: pb.GetValue(), WithoutValue: pb.GetWithoutValue(), Version: versionFromProto(pb.GetVersion()),
 		ExpiresAt: expiry(pb.GetExpiresAtMs()), Time: time.UnixMilli(int64(pb.GetTimeMs())), Timestamp: pb.GetTimestamp(), Late: pb.GetLate(),
+		Type: collectionType(pb.GetType()),
 	}
 	if pb.GetDeleted() {
 		c.Kind = Deleted

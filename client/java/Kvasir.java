@@ -187,8 +187,8 @@ public final class Kvasir {
         long left = Long.parseLong(query.getOrDefault("limit", Long.toString(Long.MAX_VALUE)));
         if (left < 1) throw new Failure("BAD_REQUEST", "the limit is " + left + ": want a number above 0", 400);
         byte[] last = null;
-        for (var page = new Page(List.of(), true, "", false); page.more; ) {
-            query.put("limit", Long.toString(Math.min(left, page.bounded ? 999 : 99) + 1)); // a page may begin with the last key again
+        for (var page = new Page(List.of(), true, ""); page.more; ) {
+            query.put("limit", Long.toString(Math.min(left, 999) + 1)); // a page may begin with the last key again
             query.put("prefer", page.resume.isEmpty() ? "page" : "page=" + page.resume);
             page = call("scan", new HashMap<>(query), null, Kvasir::page);
             var before = last;
@@ -198,7 +198,6 @@ public final class Kvasir {
                 if (!each.test(record) || --left == 0) return;
             }
             if (last != before) query.put(query.containsKey("reverse") ? "end" : "start", start(last).value);
-            else if (!page.bounded) return; // an older node does not say whether a page is whole, so only an empty one is the last
         }
     }
 
@@ -451,14 +450,6 @@ public final class Kvasir {
             } catch (Failure e) {
                 error = e;
             }
-            if (error.reason.equals("UNKNOWN_OPERATION") && List.of("put", "delete").contains(operation)) { // the node has an older version
-                method = operation.toUpperCase(Locale.ROOT);
-                operation = "kv";
-                attempts--;
-                continue;
-            }
-            if (error.reason.equals("UNKNOWN_OPERATION") && operation.equals("getall"))
-                error = new Failure("OLDER_SOFTWARE", "the node runs an older version of Kvasir, which cannot read several keys: upgrade it", 503);
             if (writes && began != null && (error.is(500, 502, 504) || error.status < 400 || error.reason.equals("INTERRUPTED")))
                 quiet = began + window + CLOCK_MARGIN;
             if (error.reason.equals("CONTENDED") && operation.equals("transaction")) { // no attempt with this identifier can succeed
@@ -580,17 +571,15 @@ public final class Kvasir {
         return new Receipt((String) doc.get("version"), (Long) doc.get("acknowledged"), (Long) doc.get("needed"));
     }
 
-    // A page is bounded if the node has limited its size, and has said that it is whole.
-    private record Page(List<Stored> records, boolean more, String resume, boolean bounded) {}
+    private record Page(List<Stored> records, boolean more, String resume) {}
 
     private static Page page(HttpResponse<String> reply) {
         var docs = reply.body().lines().<Map<?, ?>>map(Kvasir::parse).toList();
         Map<?, ?> last = docs.isEmpty() ? Map.of() : docs.get(docs.size() - 1);
         if (last.containsKey("reason")) throw new Failure(last, 503); // if it lasts, the next request gets it with its status
-        if (reply.headers().firstValue("Preference-Applied").isEmpty()) return new Page(docs.stream().map(Kvasir::stored).toList(), true, "", false);
         if (!Long.valueOf(docs.size() - 1).equals(last.get("records"))) throw new IllegalStateException("lines are missing");
         var records = docs.stream().limit(docs.size() - 1).map(Kvasir::stored).toList();
-        return new Page(records, last.get("more").equals("true"), Objects.toString(last.get("resume"), ""), true);
+        return new Page(records, last.get("more").equals("true"), Objects.toString(last.get("resume"), ""));
     }
 
     private static Event event(Map<?, ?> doc) {

@@ -439,7 +439,7 @@ class Cluster {
     const headers = headersOf(this.headers, options), key = latin1(query.key || bytes("")), count = this.endpoints.length;
     if (writes && this.abandoned.has(key)) await sleep(Number(this.abandoned.get(key)) - performance.now(), signal);
     const end = performance.now() + this.timeoutOf(options);
-    let method = body ? "POST" : "GET"; // proxies repeat a PUT or DELETE, but no POST
+    const method = body ? "POST" : "GET"; // proxies repeat a PUT or DELETE, but no POST
     let quiet = 0; // above 0 once an attempt may have taken effect: the time from which it can no longer begin
     try {
       for (let attempts = 1, previous; ; attempts++) {
@@ -463,13 +463,6 @@ class Cluster {
           return await this.exchange(at, target, { method, headers, body, signal }, limit(), end, parse);
         } catch (e) {
           error = asFailure(e);
-        }
-        if (error.reason === "UNKNOWN_OPERATION" && ["put", "delete"].includes(operation)) { // the node has an older version
-          [method, operation, attempts] = [operation.toUpperCase(), "kv", attempts - 1];
-          continue;
-        }
-        if (error.reason === "UNKNOWN_OPERATION" && operation === "getall") {
-          error = failure({ reason: "OLDER_SOFTWARE", message: "the node runs an older version of Kvasir, which cannot read several keys: upgrade it" }, 503);
         }
         if (writes && began > 0 && ([500, 502, 504].includes(error.status) || error.status < 400)) quiet = began + window + CLOCK_MARGIN;
         if (error.reason === "CONTENDED" && operation === "transaction") { // no attempt with this identifier can succeed
@@ -502,13 +495,12 @@ class Cluster {
   /** @param {any} query @param {number} left @param {CallOptions} options @returns {AsyncGenerator<ReadRecord, void>} */
   async *scan(query, left, { signal, timeout }) {
     const bound = query.reverse ? "end" : "start";
-    for (let after = { last: "", start: query[bound], more: true, resume: "", bounded: false }; after.more && left > 0; ) {
-      const { last, start, resume, bounded } = after;
-      const limit = Math.min(left + (last ? 1 : 0), bounded ? 1000 : 100); // a page may begin with the last key again
+    for (let after = { last: "", start: query[bound], more: true, resume: "" }; after.more && left > 0; ) {
+      const { last, start, resume } = after;
+      const limit = Math.min(left + (last ? 1 : 0), 1000); // a page may begin with the last key again
       const prefer = resume ? "page=" + resume : "page";
       const page = await this.call("scan", { ...query, [bound]: start, limit }, undefined, { signal, timeout, prefer }, pageOf);
       const records = page.records.filter((r, i) => i > 0 || latin1(r.key) !== last).slice(0, left), final = records[records.length - 1];
-      if (!final && !page.bounded) return; // an older node does not say whether a page is whole, so only an empty one is the last
       [after, left] = [{ ...page, last: final ? latin1(final.key) : last, start: final ? bytes(final.key) : start }, left - records.length];
       for (const stored of records) {
         if (signal) signal.throwIfAborted();
@@ -821,16 +813,12 @@ function receipt(text) {
   return doc;
 }
 
-/**
- * The page is bounded if the node has limited its size, and has said that it is whole.
- * @param {string} text @param {Headers} headers
- */
-function pageOf(text, headers) {
+/** @param {string} text */
+function pageOf(text) {
   const docs = text.split("\n").filter(Boolean).map((line) => JSON.parse(line)), last = docs[docs.length - 1];
   if (last && last.reason) throw failure(last, 503); // if it lasts, the next request gets it with its status
-  if (!headers.has("Preference-Applied")) return { records: docs.map(record), more: true, resume: "", bounded: false };
   if (!last || last.records !== docs.length - 1) throw new SyntaxError("lines are missing");
-  return { records: docs.slice(0, -1).map(record), more: Boolean(last.more), resume: String(last.resume || ""), bounded: true };
+  return { records: docs.slice(0, -1).map(record), more: Boolean(last.more), resume: String(last.resume || "") };
 }
 
 /** @param {any} doc @returns {ReadChange} */

@@ -699,11 +699,6 @@ class _Cluster:
                 if writes and began:
                     self._note_unsure(key, began + window + _CLOCK_MARGIN)
                 raise
-            if error.reason == "UNKNOWN_OPERATION" and operation in ("put", "delete"):  # the node has an older version
-                method, operation, attempts = operation.upper(), "kv", attempts - 1
-                continue
-            if error.reason == "UNKNOWN_OPERATION" and operation == "getall":
-                error = _error("OLDER_SOFTWARE", "the node runs an older version of Kvasir, which cannot read several keys: upgrade it", 503)
             pause = 0 if attempts % len(self._endpoints) else random.uniform(0.05, 0.25)
             if writes and began and (error.status in (0, 500, 502, 504) or error.status < 400):
                 unsure, pause = True, max(pause, began + window + _CLOCK_MARGIN - time.monotonic())
@@ -727,15 +722,13 @@ class _Cluster:
             await self.connection.sleep(pause)
 
     async def scan(self, query: dict[str, Any], limit: int | None, timeout: Seconds | None) -> AsyncGenerator[Record, None]:
-        left, last, page = limit or math.inf, None, _Page([], True, "", False)
+        left, last, page = limit or math.inf, None, _Page([], True, "")
         while page.more and left:
-            size = min(left + (last is not None), 1000 if page.bounded else 100)  # a page may begin with the last key again
+            size = min(left + (last is not None), 1000)  # a page may begin with the last key again
             prefer = {"Prefer": "page=" + page.resume if page.resume else "page"}
             bound = "end" if query["reverse"] else "start"
-            page = await self.call(_Request("scan", {**query, bound: last or query[bound], "limit": size}, timeout, None, prefer), _page)
+            page = await self.call(_Request("scan", {**query, bound: last or query[bound], "limit": size}, timeout, None, prefer), lambda _, b: _page(b))
             records = [record for record in page.records if last is None or query["reverse"] or record.key > last]
-            if not records and not page.bounded:  # an older node does not say whether a page is whole, so only an empty one is the last
-                return
             for record in records:
                 if left:
                     left, last = left - 1, record.key
@@ -1163,18 +1156,15 @@ class _Page(NamedTuple):
     records: list[Record]
     more: bool
     resume: str
-    bounded: bool  # the node has limited the size of the page, and has said that it is whole
 
 
-def _page(headers: _Headers, body: bytes) -> _Page:
+def _page(body: bytes) -> _Page:
     docs = [json.loads(line) for line in body.splitlines()]
     if docs and "reason" in docs[-1]:
         raise _error(docs[-1]["reason"], docs[-1]["message"], 503)  # if it lasts, the next request gets it with its status
-    if "Preference-Applied" not in headers:
-        return _Page([_record(doc) for doc in docs], True, "", False)
     if docs[-1]["records"] != len(docs) - 1:
         raise ValueError("lines are missing")
-    return _Page([_record(doc) for doc in docs[:-1]], docs[-1]["more"], docs[-1].get("resume", ""), True)
+    return _Page([_record(doc) for doc in docs[:-1]], docs[-1]["more"], docs[-1].get("resume", ""))
 
 
 def _changes(rest: bytearray, piece: bytes) -> Iterator[Change]:

@@ -19,7 +19,7 @@ import (
 )
 
 // releasesOfClients are the commits whose clients have to work with today's nodes.
-var releasesOfClients = []string{"019388ee", "dae25091"}
+var releasesOfClients = []string{"38ca4c4f"}
 
 // TestClients makes the calls of client/cases.jsonl with the client of each language, while a proxy misbehaves, a node is paused and one is
 // killed. Then the released clients make the calls of their own table.
@@ -132,6 +132,9 @@ func (b *bench) run(t *testing.T, drivers []*driver, cases []byte) {
 		b.prepare(t, d)
 	}
 	for line := range bytes.Lines(cases) {
+		if bytes.Contains(line, []byte("older")) { // the release's table has cases with nodes from before the release
+			continue
+		}
 		c := parseCase(t, line)
 		b.disturb(t, drivers, c.Before)
 		for _, d := range drivers {

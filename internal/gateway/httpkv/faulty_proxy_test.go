@@ -9,7 +9,6 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -100,14 +99,6 @@ var faults = map[string]func(p *faultyProxy, n int, w http.ResponseWriter, r *ht
 			r.URL.RawQuery = "key=greeting&output=json"
 		}
 		return false
-	},
-	"be an older node": func(_ *faultyProxy, _ int, w http.ResponseWriter, r *http.Request) bool {
-		r.Header.Del("Prefer")
-		unknown := slices.Contains([]string{"put", "delete", "getall"}, strings.Split(r.URL.Path, "/")[2])
-		if unknown {
-			http.Error(w, `{"reason":"UNKNOWN_OPERATION","message":"there is no such path"}`, http.StatusNotFound)
-		}
-		return unknown
 	},
 	// The second attempt lasts until the deadline of the call.
 	"refuse once, then hang": func(_ *faultyProxy, n int, w http.ResponseWriter, r *http.Request) bool {

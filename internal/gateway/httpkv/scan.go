@@ -13,7 +13,7 @@ import (
 
 const linesType = "application/x-ndjson"
 
-// Preferences of a scan (RFC 7240). They are not parameters, because nodes of older versions have to ignore them.
+// Preferences of a scan (RFC 7240).
 const (
 	// preferEndLine asks for a last line that says that the reply is whole.
 	preferEndLine = "end-line"
