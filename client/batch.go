@@ -57,7 +57,7 @@ func (op Operation) condition() *kvv1.Condition {
 	}
 	var cc callConfig
 	op.If(&cc)
-	return cc.condition
+	return cc.Condition
 }
 
 // check returns an error for an operation that can never succeed.
@@ -113,7 +113,7 @@ func (b *batch) bytes() (n int) {
 // answered notes the results of a round, and leaves in pending the operations that are to be sent again. While windowOpen is set, these
 // include the ones for which too few replicas were alive.
 func (b *batch) answered(a answered, retry, windowOpen bool) {
-	b.attempts.answered, b.attempts.tries.fixed = true, true
+	b.attempts.answered, b.attempts.tries.Fixed = true, true
 	var again []int
 	for j, r := range a.reply.GetBatch().GetResults() {
 		i := b.pending[j]
@@ -126,7 +126,7 @@ func (b *batch) answered(a answered, retry, windowOpen bool) {
 		m := req.classify(e)
 		b.maybeDone[i] = b.maybeDone[i] || a.maybeDone || m.maybeDone
 		if m.maybeDone {
-			b.attempts.tries.unsure()
+			b.attempts.tries.Unsure()
 		}
 		b.results[i].Err = publicError(e, "", b.maybeDone[i] && m.next != failDefinitively)
 		if m.next != failDefinitively {

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -45,12 +46,12 @@ type request struct {
 	// attempt identifies a write of a conditional namespace, and is nil for all others.
 	attempt *attempt
 	// tries is set for the writes that plain namespaces support.
-	tries *tries
+	tries *clientopt.Tries
 	// program is set for commands of Redis, which run in a round although they have no attempt.
 	program bool
 	// transaction says that keys refuse the identifier for ever after CONTENDED, so that the request has to begin again.
 	transaction bool
-	// startBy is that of BeginWithinNode, or zero.
+	// startBy is that of clientopt.StartBy, or zero.
 	startBy time.Time
 	// unsure, unless it is nil, is called after each failure once an attempt may have written something.
 	unsure func()
@@ -72,7 +73,7 @@ func (c *Client) withDeadline(ctx context.Context) (context.Context, context.Can
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, c.cfg.timeout)
+	return context.WithTimeout(ctx, c.cfg.Timeout)
 }
 
 // do runs a request until it succeeds, fails for good, or its deadline passes. It asks all candidates in turn, again and again.
@@ -80,11 +81,11 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
 	if !req.startBy.IsZero() {
-		return c.doWithinNode(ctx, req)
+		return c.doOnOwnNode(ctx, req)
 	}
 	c.budget.deposit()
-	past := failures{maybeDone: req.tries != nil && req.tries.again}
-	pause, window := minBackoff, retryWindow{length: c.cfg.retryWindow}
+	past := failures{maybeDone: req.tries != nil && req.tries.Again}
+	pause, window := minBackoff, retryWindow{length: c.cfg.RetryWindow}
 	for now := time.Now(); ; now = time.Now() {
 		next, transient := retryAfterBackoff, false
 		for address := range c.inOrder(req, now) {
@@ -233,7 +234,7 @@ type failures struct {
 func (f *failures) add(req request, e *kverror.Error, address string, m retryDecision) {
 	f.maybeDone = f.maybeDone || m.maybeDone
 	if m.maybeDone {
-		req.tries.unsure()
+		req.tries.Unsure()
 	}
 	if f.maybeDone && req.unsure != nil {
 		req.unsure()
@@ -299,7 +300,7 @@ func (r *request) resent(e *kverror.Error) int {
 func (c *Client) message(req request, wall func() int64) *kvv1.SessionCall {
 	t, token := c.view.Load().topology, c.lastTimestamp.Load()
 	if req.tries != nil {
-		req.tries.begin(token, t.Settings.TimeAhead.Before(wall()))
+		req.tries.Begin(token, t.Settings.TimeAhead.Before(wall()))
 	}
 	epoch := t.Epoch
 	if req.attempt != nil {

@@ -71,7 +71,7 @@ const openTimeout = 5 * time.Second
 // New connects to the cluster that the endpoints, each host:port, belong to. One endpoint that answers is enough. New
 // tries until ctx ends. If ctx has no deadline, New tries for 5 s after the name of an endpoint was looked up.
 func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, error) {
-	cfg := config{timeout: 5 * time.Second, retryWindow: time.Second, wall: func() int64 { return time.Now().UnixMilli() }}
+	cfg := config{Timeout: 5 * time.Second, RetryWindow: time.Second, Wall: func() int64 { return time.Now().UnixMilli() }}
 	for _, o := range opts {
 		o(&cfg)
 	}
@@ -83,8 +83,8 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 			return nil, fmt.Errorf("%w: endpoint %w", ErrInvalidArgument, err)
 		}
 	}
-	if cfg.dial == nil {
-		cfg.dial = rpc.NetDialer
+	if cfg.Dial == nil {
+		cfg.Dial = rpc.NetDialer
 		resolver.Await(ctx, endpoints)
 	}
 	if _, ok := ctx.Deadline(); !ok {
@@ -92,11 +92,11 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 		ctx, cancel = context.WithTimeout(ctx, openTimeout)
 		defer cancel()
 	}
-	security, err := cfg.security()
+	security, err := securityOf(&cfg)
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{cfg: cfg, transport: rpc.Transport{Dial: cfg.dial, Security: security, Login: cfg.login}, endpoints: slices.Clone(endpoints)}
+	c := &Client{cfg: cfg, transport: rpc.Transport{Dial: cfg.Dial, Security: security, Login: cfg.Login}, endpoints: slices.Clone(endpoints)}
 	c.router = c.transport.Through(c.endpoints)
 	c.topologies.Transport = c.transport
 	c.budget.fill()
@@ -110,6 +110,9 @@ func New(ctx context.Context, endpoints []string, opts ...Option) (*Client, erro
 	}
 	c.view.Store(&view{topology: t})
 	c.topologies.ClusterID = t.ClusterID
+	if cfg.Reader != nil {
+		cfg.Reader.GetEach = c.getEach
+	}
 	c.run, c.cancel = context.WithCancel(context.Background())
 	c.stopped.Go(func() { c.watchTopology(c.run) })
 	return c, nil
@@ -352,7 +355,7 @@ func (c *Client) link(address string) (*link, error) {
 	if l == nil {
 		l = &link{turn: rand.Uint32()}
 		l.Link = rpc.NewLink(rpc.LinkConfig{
-			Transport: c.transport, Address: address, Peer: "node", WallClock: c.cfg.wall,
+			Transport: c.transport, Address: address, Peer: "node", WallClock: c.cfg.Wall,
 			PingInterval: 500 * time.Millisecond, StallAfter: time.Second, StartWithin: rpc.StartWithin, Greeted: c.greeted,
 			Proxied: !slices.ContainsFunc(c.view.Load().topology.Nodes, func(n topology.Node) bool { return n.Address == address }),
 			Clock:   func(wallMillis int64) { l.clock.Store(&nodeClock{wallMillis, time.Now()}) },

@@ -33,7 +33,7 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 	if err != nil {
 		return Committed{}, err
 	}
-	if cc.condition != nil { // ignored, it would let the transaction replace what it protects
+	if cc.Condition != nil { // ignored, it would let the transaction replace what it protects
 		return Committed{}, invalid("condition", "a transaction cannot have a condition as an option: set If of an operation")
 	}
 	if err := checkExpiry("a transaction", cc, ops); err != nil {
@@ -52,15 +52,15 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 	}
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
-	for age := cc.age; ; {
+	for age := cc.Age; ; {
 		at := c.newAttempt(cc)
 		at = cmp.Or(at, newAttempt(c.view.Load().topology.Epoch)) // as in change
 		a, err := c.do(ctx, request{
-			key: wire[0].Key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, bytes: size, attempt: at, transaction: true,
+			key: wire[0].Key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, bytes: size, attempt: at, transaction: true,
 			make: func(epoch, token uint64) *kvv1.SessionCall {
 				return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{
-					Namespace: cc.namespace, Operations: wire, Token: token, Epoch: epoch, Trace: cc.trace, Attempt: at.proto(token), Age: age, Raw: cc.raw,
-					NamespaceId: cc.pinned,
+					Namespace: cc.Namespace, Operations: wire, Token: token, Epoch: epoch, Trace: cc.Trace, Attempt: at.proto(token), Age: age, Raw: cc.Raw,
+					NamespaceId: cc.Pinned,
 				}}}
 			},
 		})
@@ -105,10 +105,10 @@ func (c *Client) GetAll(ctx context.Context, keys [][]byte, opts ...CallOption) 
 		wire[i] = bytes.Clone(key) // as in Put
 	}
 	a, err := c.do(ctx, request{
-		key: wire[0], namespace: cc.namespace, retry: true,
+		key: wire[0], namespace: cc.Namespace, retry: true,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{
-				Namespace: cc.namespace, Keys: wire, Token: token, Epoch: epoch, Raw: cc.raw, NamespaceId: cc.pinned,
+				Namespace: cc.Namespace, Keys: wire, Token: token, Epoch: epoch, Raw: cc.Raw, NamespaceId: cc.Pinned,
 			}}}
 		},
 	})

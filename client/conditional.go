@@ -35,20 +35,20 @@ func newAttempt(epoch uint64) *attempt {
 // A namespace that the client does not know may have just been created.
 func (c *Client) mayBeConditional(cc *callConfig) (bool, uint64) {
 	t := c.view.Load().topology
-	ns := t.Namespace(cc.namespace)
+	ns := t.Namespace(cc.Namespace)
 	return ns == nil || ns.Conditional, t.Epoch
 }
 
 // newAttempt returns the attempt of a write, or nil if the write needs no identifier. The node refuses what its namespace does not support.
 func (c *Client) newAttempt(cc *callConfig) *attempt {
-	if !cc.startBy.IsZero() { // an identifier would lift the limit, and the user's next attempt would not have it
+	if !cc.StartBy.IsZero() { // an identifier would lift the limit, and the user's next attempt would not have it
 		return nil
 	}
-	if cc.requestID != "" {
+	if cc.RequestID != "" {
 		return c.ownAttempt(cc)
 	}
 	conditional, epoch := c.mayBeConditional(cc)
-	if !conditional && cc.condition == nil {
+	if !conditional && cc.Condition == nil {
 		return nil
 	}
 	return newAttempt(epoch)
@@ -57,11 +57,11 @@ func (c *Client) newAttempt(cc *callConfig) *attempt {
 // ownAttempt returns the attempt of a write with the option RequestID. An earlier call may have been the first attempt.
 func (c *Client) ownAttempt(cc *callConfig) *attempt {
 	t := c.view.Load().topology
-	first := t.Settings.TimeAhead.Before(cc.first.UnixMilli())
-	at := &attempt{id: []byte(cc.requestID), since: uint64(hlc.At(first)), again: true, own: true}
+	first := t.Settings.TimeAhead.Before(cc.First.UnixMilli())
+	at := &attempt{id: []byte(cc.RequestID), since: uint64(hlc.At(first)), again: true, own: true}
 	// The caller relies on the identifier, so a plain namespace must refuse it. A node ignores the identifier of a request whose epoch
 	// is older than the namespace, but never that of a request without an epoch.
-	if ns := t.Namespace(cc.namespace); ns != nil && ns.Conditional {
+	if ns := t.Namespace(cc.Namespace); ns != nil && ns.Conditional {
 		at.epoch = t.Epoch
 	}
 	return at
@@ -100,8 +100,8 @@ func (at *attempt) failed(e *kverror.Error, maybeDone bool) (now uint64) {
 func (c *Client) Increment(ctx context.Context, key []byte, by int64, opts ...CallOption) (Number, error) {
 	a, err := c.change(ctx, "Increment", ofRounds, key, 0, true, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Increment{Increment: &kvv1.IncrementRequest{
-			Namespace: cc.namespace, Key: key, By: by, TtlMs: ttlMillis(cc.ttl), Token: token, Epoch: epoch, Trace: cc.trace,
-			Condition: cc.condition, Attempt: at.proto(token),
+			Namespace: cc.Namespace, Key: key, By: by, TtlMs: ttlMillis(cc.TTL), Token: token, Epoch: epoch, Trace: cc.Trace,
+			Condition: cc.Condition, Attempt: at.proto(token),
 		}}}
 	})
 	r := a.reply.GetIncrement()
@@ -114,8 +114,8 @@ func (c *Client) Append(ctx context.Context, key, suffix []byte, opts ...CallOpt
 	suffix = bytes.Clone(suffix) // as in Put
 	a, err := c.change(ctx, "Append", ofRounds, key, len(suffix), true, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Append{Append: &kvv1.AppendRequest{
-			Namespace: cc.namespace, Key: key, Suffix: suffix, TtlMs: ttlMillis(cc.ttl), Token: token, Epoch: epoch, Trace: cc.trace,
-			Condition: cc.condition, Attempt: at.proto(token),
+			Namespace: cc.Namespace, Key: key, Suffix: suffix, TtlMs: ttlMillis(cc.TTL), Token: token, Epoch: epoch, Trace: cc.Trace,
+			Condition: cc.Condition, Attempt: at.proto(token),
 		}}}
 	})
 	r := a.reply.GetAppend()
@@ -130,11 +130,11 @@ func (c *Client) change(ctx context.Context, method string, can optionSet, key [
 	}
 	key = bytes.Clone(key) // as in Put
 	at := c.newAttempt(cc)
-	if at == nil && identified && cc.startBy.IsZero() { // the cluster says what is wrong, or knows a newer namespace
+	if at == nil && identified && cc.StartBy.IsZero() { // the cluster says what is wrong, or knows a newer namespace
 		at = newAttempt(c.view.Load().topology.Epoch)
 	}
 	return c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: size, attempt: at, tries: &cc.tries, startBy: cc.startBy,
+		key: key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, class: aWrite, bytes: size, attempt: at, tries: &cc.Tries, startBy: cc.StartBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall { return message(cc, at, key, epoch, token) },
 	})
 }
@@ -147,7 +147,7 @@ func (c *Client) change(ctx context.Context, method string, can optionSet, key [
 func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte) ([]byte, error), opts ...CallOption) (Receipt, error) {
 	if cc, err := c.config("Update", ofReads, opts); err != nil {
 		return Receipt{}, err
-	} else if cc.requestID != "" {
+	} else if cc.RequestID != "" {
 		return Receipt{}, invalid("request_id", "Update cannot have a RequestID, because it may write more than once: use Get, then Put with IfVersion and RequestID")
 	}
 	ctx, cancel := c.withDeadline(ctx)

@@ -87,12 +87,12 @@ func (c *Client) TryLock(ctx context.Context, key []byte, ttl time.Duration, opt
 	if err != nil {
 		return nil, err
 	}
-	if !cc.expiresAt.IsZero() { // the lock would end while its holder relies on ttl
+	if !cc.ExpiresAt.IsZero() { // the lock would end while its holder relies on ttl
 		return nil, invalid("expires_at_ms", "a lock cannot have the option ExpiresAt: it ends after its time to live")
 	}
 	key, ttl = bytes.Clone(key), ttl.Truncate(time.Millisecond) // as the cluster counts it
 	// Each attempt to acquire, renew or release the lock is a write of its own.
-	opts = append(opts[:len(opts):len(opts)], func(cc *callConfig) { cc.requestID = "" })
+	opts = append(opts[:len(opts):len(opts)], func(cc *callConfig) { cc.RequestID = "" })
 	host, _ := os.Hostname() // for people who wonder who holds the lock
 	began := time.Now()
 	r, err := c.Put(ctx, key, fmt.Appendf(nil, "%s process %d", host, os.Getpid()), append(opts[:len(opts):len(opts)], TTL(ttl), IfAbsent())...)

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -54,16 +55,16 @@ func (c *Client) Mirror(ctx context.Context, keys Range, opts ...CallOption) (*M
 	}
 	keys.Prefix, keys.Start, keys.End = bytes.Clone(keys.Prefix), bytes.Clone(keys.Start), bytes.Clone(keys.End)
 	following := func(to *callConfig) {
-		to.namespace = cc.namespace
-		to.watch = watchConfig{fromStart: true, share: cc.watch.share, shares: cc.watch.shares, interrupted: cc.watch.interrupted}
+		to.Namespace = cc.Namespace
+		to.Watch = clientopt.Watch{FromStart: true, Share: cc.Watch.Share, Shares: cc.Watch.Shares, Interrupted: cc.Watch.Interrupted}
 	}
 	var get valueGetter
 	if !keys.KeysOnly {
 		get = func(ctx context.Context, key []byte) (Record, error) {
 			kind := ""
-			v, err := c.Get(ctx, key, Namespace(cc.namespace), R("quorum"))
+			v, err := c.Get(ctx, key, Namespace(cc.Namespace), R("quorum"))
 			if e, ok := errors.AsType[*Error](err); ok && e.Reason == kverror.ReasonWrongType { // a watch would have its label
-				v, err = c.Get(ctx, key, Namespace(cc.namespace), R("quorum"), Raw())
+				v, err = c.Get(ctx, key, Namespace(cc.Namespace), R("quorum"), clientopt.Raw())
 				kind, v.Value = collectionType(partition.TypeOf(v.Value)), partition.Shown(v.Value)
 			}
 			return Record{Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt, Type: kind}, err

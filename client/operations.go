@@ -21,24 +21,24 @@ import (
 
 // config applies the options of a call of a method.
 func (c *Client) config(method string, can optionSet, opts []CallOption) (*callConfig, error) {
-	cc := &callConfig{namespace: c.cfg.namespace}
+	cc := &callConfig{Namespace: c.cfg.Namespace}
 	for _, o := range opts {
 		o(cc)
 	}
-	cc.namespace = cmp.Or(cc.namespace, topology.DefaultNamespace)
-	if !cc.expiresAt.IsZero() {
+	cc.Namespace = cmp.Or(cc.Namespace, topology.DefaultNamespace)
+	if !cc.ExpiresAt.IsZero() {
 		// Increments and appends have only a time to live. It must be the same for all repetitions of a write.
-		from := cc.first
+		from := cc.First
 		if from.IsZero() {
 			from = time.Now()
 		}
-		cc.ttl = min(max(cc.expiresAt.Sub(from), time.Millisecond), record.MaxTTL)
+		cc.TTL = min(max(cc.ExpiresAt.Sub(from), time.Millisecond), record.MaxTTL)
 	}
-	if e := checkTTL(cc.ttl); e != nil {
-		cc.err = e
+	if e := checkTTL(cc.TTL); e != nil {
+		cc.Err = e
 	}
-	if cc.err != nil {
-		return cc, cc.err
+	if cc.Err != nil {
+		return cc, cc.Err
 	}
 	return cc, c.checkOptions(method, can, cc)
 }
@@ -83,12 +83,12 @@ func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption)
 	key, value = bytes.Clone(key), bytes.Clone(value) // it may still be sent after Put has returned
 	at := c.newAttempt(cc)
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !cc.noRetries, writes: true, class: aWrite, bytes: len(value), attempt: at, tries: &cc.tries, startBy: cc.startBy,
+		key: key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, class: aWrite, bytes: len(value), attempt: at, tries: &cc.Tries, startBy: cc.StartBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{
-				Namespace: cc.namespace, Key: key, Value: value, WriteQuorum: cc.w, TtlMs: ttlMillis(cc.ttl),
-				Token: token, Epoch: epoch, Trace: cc.trace, Condition: cc.condition, Attempt: at.proto(token), ExpiresAtMs: expiresAtMillis(cc.expiresAt),
-				Since: cc.tries.since, Again: cc.tries.again,
+				Namespace: cc.Namespace, Key: key, Value: value, WriteQuorum: cc.W, TtlMs: ttlMillis(cc.TTL),
+				Token: token, Epoch: epoch, Trace: cc.Trace, Condition: cc.Condition, Attempt: at.proto(token), ExpiresAtMs: expiresAtMillis(cc.ExpiresAt),
+				Since: cc.Tries.Since, Again: cc.Tries.Again,
 			}}}
 		},
 	})
@@ -101,8 +101,8 @@ func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption)
 func (c *Client) Delete(ctx context.Context, key []byte, opts ...CallOption) (Receipt, error) {
 	a, err := c.change(ctx, "Delete", ofWrites, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Delete{Delete: &kvv1.DeleteRequest{
-			Namespace: cc.namespace, Key: key, WriteQuorum: cc.w, Token: token, Epoch: epoch, Trace: cc.trace,
-			Condition: cc.condition, Attempt: at.proto(token), Since: cc.tries.since, Again: cc.tries.again,
+			Namespace: cc.Namespace, Key: key, WriteQuorum: cc.W, Token: token, Epoch: epoch, Trace: cc.Trace,
+			Condition: cc.Condition, Attempt: at.proto(token), Since: cc.Tries.Since, Again: cc.Tries.Again,
 		}}}
 	})
 	return receiptFromProto(a.reply.GetDelete().GetReceipt(), a.address), err
@@ -118,9 +118,9 @@ func (c *Client) SetTTL(ctx context.Context, key []byte, ttl time.Duration, opts
 	opts = append(slices.Clone(opts), TTL(ttl))
 	a, err := c.change(ctx, "SetTTL", ofWrites, key, 0, false, opts, func(cc *callConfig, at *attempt, key []byte, epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_SetTtl{SetTtl: &kvv1.SetTTLRequest{
-			Namespace: cc.namespace, Key: key, TtlMs: ttlMillis(cc.ttl), WriteQuorum: cc.w, ReadQuorum: cc.r,
-			MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Condition: cc.condition, Attempt: at.proto(token),
-			ExpiresAtMs: expiresAtMillis(cc.expiresAt), Since: cc.tries.since, Again: cc.tries.again,
+			Namespace: cc.Namespace, Key: key, TtlMs: ttlMillis(cc.TTL), WriteQuorum: cc.W, ReadQuorum: cc.R,
+			MinVersion: cc.MinVersion, Token: token, Epoch: epoch, Trace: cc.Trace, Condition: cc.Condition, Attempt: at.proto(token),
+			ExpiresAtMs: expiresAtMillis(cc.ExpiresAt), Since: cc.Tries.Since, Again: cc.Tries.Again,
 		}}}
 	})
 	if e, ok := errors.AsType[*Error](err); ok && e.Reason == kverror.ReasonKeyNotFound {
@@ -137,8 +137,8 @@ func (c *Client) Get(ctx context.Context, key []byte, opts ...CallOption) (Value
 		return Value{}, err
 	}
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: true, class: aGet, hedge: cc.replica == "" && !cc.trace, replica: cc.replica,
-		make: func(epoch, token uint64) *kvv1.SessionCall { return cc.get(key, epoch, token) },
+		key: key, namespace: cc.Namespace, retry: true, class: aGet, hedge: cc.Replica == "" && !cc.Trace, replica: cc.Replica,
+		make: func(epoch, token uint64) *kvv1.SessionCall { return getMessage(cc, key, epoch, token) },
 	})
 	if err != nil {
 		return Value{}, err
@@ -146,15 +146,15 @@ func (c *Client) Get(ctx context.Context, key []byte, opts ...CallOption) (Value
 	return a.value()
 }
 
-// get returns the message of a get.
-func (cc *callConfig) get(key []byte, epoch, token uint64) *kvv1.SessionCall {
+// getMessage returns the message of a get.
+func getMessage(cc *callConfig, key []byte, epoch, token uint64) *kvv1.SessionCall {
 	m := &struct { // one object instead of three
 		call kvv1.SessionCall
 		op   kvv1.SessionCall_Get
 		get  kvv1.GetRequest
 	}{get: kvv1.GetRequest{
-		Namespace: cc.namespace, Key: key, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair),
-		MinVersion: cc.minVersion.proto(), Token: token, Epoch: epoch, Trace: cc.trace, Replica: cc.replica, Raw: cc.raw,
+		Namespace: cc.Namespace, Key: key, ReadQuorum: cc.R, ReadRepair: cc.Repair,
+		MinVersion: cc.MinVersion, Token: token, Epoch: epoch, Trace: cc.Trace, Replica: cc.Replica, Raw: cc.Raw,
 	}}
 	m.op.Get, m.call.Request = &m.get, &m.op
 	return &m.call
@@ -182,7 +182,7 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 	if err != nil {
 		return nil, err
 	}
-	if cc.condition != nil || cc.requestID != "" { // ignored, they would let the batch replace what they protect
+	if cc.Condition != nil || cc.RequestID != "" { // ignored, they would let the batch replace what they protect
 		return nil, invalid("condition", "a batch cannot have a condition or RequestID as an option: set If of each operation")
 	}
 	if err := checkExpiry("Batch", cc, ops); err != nil {
@@ -195,17 +195,18 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 		}
 	}
 	conditional, epoch := c.mayBeConditional(cc)
-	b := newBatch(ops, conditional, epoch, cmp.Or(cc.attempts, &Attempts{}))
+	earlier, _ := cc.Attempts.(*Attempts) // nil without OneBatch
+	b := newBatch(ops, conditional, epoch, cmp.Or(earlier, &Attempts{}))
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
-	window := retryWindow{length: c.cfg.retryWindow}
+	window := retryWindow{length: c.cfg.RetryWindow}
 	// Operations that failed because too few replicas were alive are sent again until the deadline, like single
 	// puts.
 	for round := 1; ; round++ {
 		a, err := c.do(ctx, request{
-			key: b.firstKey(), namespace: cc.namespace, retry: !cc.noRetries, writes: true, bytes: b.bytes(), tries: &b.attempts.tries, unsure: b.unsure,
+			key: b.firstKey(), namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, bytes: b.bytes(), tries: &b.attempts.tries, unsure: b.unsure,
 			make: func(_, token uint64) *kvv1.SessionCall {
-				r := &kvv1.BatchRequest{Namespace: cc.namespace, WriteQuorum: cc.w, Token: token, Epoch: b.attempts.epoch, Since: b.attempts.tries.since, Again: b.attempts.tries.again}
+				r := &kvv1.BatchRequest{Namespace: cc.Namespace, WriteQuorum: cc.W, Token: token, Epoch: b.attempts.epoch, Since: b.attempts.tries.Since, Again: b.attempts.tries.Again}
 				r.Operations = b.message(token)
 				return &kvv1.SessionCall{Request: &kvv1.SessionCall_Batch{Batch: r}}
 			},
@@ -217,7 +218,7 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 			b.failed(err)
 			return b.results, nil
 		}
-		b.answered(a, !cc.noRetries, window.open())
+		b.answered(a, !cc.NoRetries, window.open())
 		if len(b.pending) == 0 || !c.budget.allowRetry(b.bytes()) {
 			return b.results, nil
 		}
@@ -252,9 +253,9 @@ func (c *Client) Restore(ctx context.Context, records []Record, opts ...CallOpti
 		size += len(r.Key) + len(r.Value)
 	}
 	_, err = c.do(ctx, request{
-		key: records[0].Key, namespace: cc.namespace, retry: !cc.noRetries, bytes: size,
+		key: records[0].Key, namespace: cc.Namespace, retry: !cc.NoRetries, bytes: size,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
-			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Restore{Restore: &kvv1.RestoreRequest{Namespace: cc.namespace, Records: message, Token: token, Epoch: epoch}}}
+			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Restore{Restore: &kvv1.RestoreRequest{Namespace: cc.Namespace, Records: message, Token: token, Epoch: epoch}}}
 		},
 	})
 	return err
@@ -322,12 +323,12 @@ func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large boo
 		return nil, nil, fmt.Errorf("%w: limit is %d: want 0 (all) or more", ErrInvalidArgument, r.Limit)
 	}
 	a, err := c.do(ctx, request{
-		key: c.partitionOf(cc.namespace, r), namespace: cc.namespace, retry: true,
+		key: c.partitionOf(cc.Namespace, r), namespace: cc.Namespace, retry: true,
 		make: func(epoch, clientToken uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
-				Namespace: cc.namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume, Fallback: kvv1.Fallback(cc.fallback),
-				KeysOnly: r.KeysOnly, ReadQuorum: cc.r, ReadRepair: kvv1.ReadRepair(cc.repair), Token: clientToken, Epoch: epoch, LargePages: large,
-				Reverse: cc.reverse, Raw: cc.raw, Labels: true, ByVnodes: cc.byVnodes,
+				Namespace: cc.Namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume, Fallback: cc.Fallback,
+				KeysOnly: r.KeysOnly, ReadQuorum: cc.R, ReadRepair: cc.Repair, Token: clientToken, Epoch: epoch, LargePages: large,
+				Reverse: cc.Reverse, Raw: cc.Raw, Labels: true, ByVnodes: cc.ByVnodes,
 			}}}
 		},
 	})

@@ -9,9 +9,9 @@ import (
 	"net"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -19,33 +19,22 @@ import (
 // Option configures a Client.
 type Option func(*config)
 
-type config struct {
-	namespace   string
-	timeout     time.Duration
-	retryWindow time.Duration
-	tls         *tls.Config
-	tlsFiles    secure.TLSFiles
-	login       secure.Login
-	dial        rpc.Dialer
-	wall        func() int64
-	own         rpc.OwnNode
-	region      string
-}
+type config = clientopt.Client[Value]
 
 // WithNamespace sets the namespace of calls without the option Namespace. Default "default".
-func WithNamespace(name string) Option { return func(c *config) { c.namespace = name } }
+func WithNamespace(name string) Option { return func(c *config) { c.Namespace = name } }
 
 // WithTimeout limits the time of calls whose context has no deadline. Default 5 s.
-func WithTimeout(d time.Duration) Option { return func(c *config) { c.timeout = d } }
+func WithTimeout(d time.Duration) Option { return func(c *config) { c.Timeout = d } }
 
 // WithPatience sets how long a call is retried while all nodes answer that too few replicas are alive, from when
 // each node has been asked once. A node that restarts is back within a second or two. With 0 no node is asked
 // again. Default 1 s.
-func WithPatience(d time.Duration) Option { return func(c *config) { c.retryWindow = d } }
+func WithPatience(d time.Duration) Option { return func(c *config) { c.RetryWindow = d } }
 
 // WithTLS encrypts connections with a configuration, which must contain a certificate of this client, unless
 // the client has a token or a password.
-func WithTLS(t *tls.Config) Option { return func(c *config) { c.tls = t } }
+func WithTLS(t *tls.Config) Option { return func(c *config) { c.TLS = t } }
 
 // WithTLSFiles encrypts connections with three PEM files: the certificate of this client, its key, and the
 // authority that signed the cluster's certificates. The files are read again when they change, so a renewed
@@ -53,35 +42,35 @@ func WithTLS(t *tls.Config) Option { return func(c *config) { c.tls = t } }
 //
 // A client with a token or a password needs only the authority: the other two may be empty.
 func WithTLSFiles(cert, key, authority string) Option {
-	return func(c *config) { c.tlsFiles = secure.TLSFiles{Cert: cert, Key: key, CA: authority} }
+	return func(c *config) { c.TLSFiles = secure.TLSFiles{Cert: cert, Key: key, CA: authority} }
 }
 
 // WithToken makes the client use a token of kvctl user token add, instead of a certificate. It needs TLS, so
 // that nobody else can read the token.
 func WithToken(token string) Option {
-	return func(c *config) { c.login = secure.Login{Token: token} }
+	return func(c *config) { c.Login = secure.Login{Token: token} }
 }
 
 // WithPassword makes the client use the name and the password of a user, instead of a certificate. It needs
 // TLS. Programs should have a token instead, which can be replaced without a change for others.
 func WithPassword(user, password string) Option {
-	return func(c *config) { c.login = secure.Login{User: user, Password: password} }
+	return func(c *config) { c.Login = secure.Login{User: user, Password: password} }
 }
 
-func (c *config) security() (*secure.TLS, error) {
-	if c.tlsFiles == (secure.TLSFiles{}) {
-		if c.tls == nil && c.login != (secure.Login{}) {
+func securityOf(c *config) (*secure.TLS, error) {
+	if c.TLSFiles == (secure.TLSFiles{}) {
+		if c.TLS == nil && c.Login != (secure.Login{}) {
 			return nil, fmt.Errorf("%w: a token or a password needs TLS: name the authority of the cluster with WithTLSFiles", ErrInvalidArgument)
 		}
-		return secure.FixedTLS(c.tls), nil
+		return secure.FixedTLS(c.TLS), nil
 	}
-	return c.tlsFiles.Open(slog.New(slog.DiscardHandler))
+	return c.TLSFiles.Open(slog.New(slog.DiscardHandler))
 }
 
 // WithDialer sets the function that opens connections to host:port. It should give up after a few seconds if the host does
 // not answer. Its context leaves time for a lookup, and lasts up to 30 s.
 func WithDialer(dial func(ctx context.Context, address string) (net.Conn, error)) Option {
-	return func(c *config) { c.dial = dial }
+	return func(c *config) { c.Dial = dial }
 }
 
 // CallOption configures one call. The methods of Client say which options they use. They ignore others that cannot change their
@@ -89,47 +78,23 @@ func WithDialer(dial func(ctx context.Context, address string) (net.Conn, error)
 // does not do is an ErrInvalidArgument: TTL for Batch, a condition for Get, Share for Scan.
 type CallOption func(*callConfig)
 
-type callConfig struct {
-	namespace  string
-	w, r       string
-	repair     ReadRepair
-	fallback   Fallback
-	ttl        time.Duration
-	expiresAt  time.Time
-	trace      bool
-	reverse    bool
-	raw        bool
-	byVnodes   bool
-	minVersion Version
-	replica    string
-	noRetries  bool
-	condition  *kvv1.Condition
-	requestID  string
-	first      time.Time
-	age        uint64 // see CommitRequest.age
-	startBy    time.Time
-	tries      tries
-	attempts   *Attempts
-	pinned     uint32 // see CommitRequest.namespace_id
-	watch      watchConfig
-	err        error
-}
+type callConfig = clientopt.Call
 
 // Namespace sets the namespace of a call.
-func Namespace(name string) CallOption { return func(c *callConfig) { c.namespace = name } }
+func Namespace(name string) CallOption { return func(c *callConfig) { c.Namespace = name } }
 
 // W sets how many replicas must have a write before it is acknowledged: a count ("2"), a share of the
 // namespace's replicas ("40%" or "0.4"), "one", "quorum" (the majority) or "all".
-func W(q string) CallOption { return func(c *callConfig) { c.w = c.quorum(q) } }
+func W(q string) CallOption { return func(c *callConfig) { c.W = checkQuorum(c, q) } }
 
 // R sets how many replicas a read asks, written like the argument of W.
-func R(q string) CallOption { return func(c *callConfig) { c.r = c.quorum(q) } }
+func R(q string) CallOption { return func(c *callConfig) { c.R = checkQuorum(c, q) } }
 
-// quorum checks a quorum, and returns its canonical form.
-func (c *callConfig) quorum(q string) string {
+// checkQuorum returns the canonical form of a quorum. If that is invalid, it sets the error of the call.
+func checkQuorum(c *callConfig, q string) string {
 	spec, err := quorum.Parse(q)
-	if err != nil && c.err == nil {
-		c.err = &Error{
+	if err != nil && c.Err == nil {
+		c.Err = &Error{
 			Code: "InvalidArgument", Reason: "BAD_QUORUM", Message: err.Error(),
 			Details: map[string]string{"value": q}, is: []error{ErrInvalidArgument},
 		}
@@ -151,21 +116,7 @@ const (
 )
 
 // Repair sets the read repair of a call, instead of that of the namespace.
-func Repair(r ReadRepair) CallOption { return func(c *callConfig) { c.repair = r } }
-
-// Fallback says what a scan does where too few replicas are live for its R. With the zero value it fails.
-type Fallback uint8
-
-// The fallbacks of scans.
-const (
-	// FallbackComplete reads all live replicas, if these together have every write that was acknowledged with the namespace's W.
-	FallbackComplete = Fallback(kvv1.Fallback_FALLBACK_COMPLETE)
-	// FallbackReachable reads all live replicas, if there is one. Acknowledged writes may be missing.
-	FallbackReachable = Fallback(kvv1.Fallback_FALLBACK_REACHABLE)
-)
-
-// ScanFallback sets the fallback of Scan and ScanPage. Conditional namespaces ignore it.
-func ScanFallback(f Fallback) CallOption { return func(c *callConfig) { c.fallback = f } }
+func Repair(r ReadRepair) CallOption { return func(c *callConfig) { c.Repair = kvv1.ReadRepair(r) } }
 
 // Never is the time to live of a value that does not expire, even if the namespace has a default. It can be used
 // with TTL, Operation.TTL and SetTTL.
@@ -177,40 +128,40 @@ const KeepTTL = Never - 1
 
 // TTL sets the time to live of a put: at least 1 ms, and rounded down to whole milliseconds. Never stores the
 // value for ever. 0 stands for the default of the namespace, and a negative time is an error.
-func TTL(d time.Duration) CallOption { return func(c *callConfig) { c.ttl = d } }
+func TTL(d time.Duration) CallOption { return func(c *callConfig) { c.TTL = d } }
 
 // ExpiresAt makes the value of a put expire at a time, rounded down to whole milliseconds, however long the call takes. If
 // the time has passed, the value expires at once. It counts instead of TTL, and instead of the argument of SetTTL.
-func ExpiresAt(at time.Time) CallOption { return func(c *callConfig) { c.expiresAt = at } }
+func ExpiresAt(at time.Time) CallOption { return func(c *callConfig) { c.ExpiresAt = at } }
 
 // Reverse makes Scan and ScanPage return a range from its last key to its first. Start and End keep their meaning. The range must be
 // within one partition.
-func Reverse() CallOption { return func(c *callConfig) { c.reverse = true } }
+func Reverse() CallOption { return func(c *callConfig) { c.Reverse = true } }
 
 // Traced records the timeline of a call: see Client.Trace.
-func Traced() CallOption { return func(c *callConfig) { c.trace = true } }
+func Traced() CallOption { return func(c *callConfig) { c.Trace = true } }
 
 // MinVersion makes a get fail instead of returning a record older than v. With the version of its own last write,
 // a client always reads that write or a newer one, whatever the quorums are.
-func MinVersion(v Version) CallOption { return func(c *callConfig) { c.minVersion = v } }
+func MinVersion(v Version) CallOption { return func(c *callConfig) { c.MinVersion = v.proto() } }
 
 // FromReplica makes a get return what one node holds, without quorum or repair. The node is given by its name, or
 // by its incarnation as in "#17".
-func FromReplica(node string) CallOption { return func(c *callConfig) { c.replica = node } }
+func FromReplica(node string) CallOption { return func(c *callConfig) { c.Replica = node } }
 
 // IfAbsent makes a write take effect only if the key has no value. Otherwise the error is ErrConflict, and Error.Present
 // has the present record. Only conditional namespaces support this: kvctl namespace set NAME --redis makes one so.
 func IfAbsent() CallOption {
-	return func(c *callConfig) { c.condition = &kvv1.Condition{When: &kvv1.Condition_Absent{Absent: true}} }
+	return func(c *callConfig) { c.Condition = &kvv1.Condition{When: &kvv1.Condition_Absent{Absent: true}} }
 }
 
 // IfPresent is IfAbsent for keys that have a value.
 func IfPresent() CallOption {
 	return func(c *callConfig) {
-		if c.condition.GetVersion() != nil || c.condition.GetUnchanged() != nil {
-			c.err = invalid("condition", "IfPresent would replace the condition on the version before it: leave IfPresent out")
+		if c.Condition.GetVersion() != nil || c.Condition.GetUnchanged() != nil {
+			c.Err = invalid("condition", "IfPresent would replace the condition on the version before it: leave IfPresent out")
 		}
-		c.condition = &kvv1.Condition{When: &kvv1.Condition_Present{Present: true}}
+		c.Condition = &kvv1.Condition{When: &kvv1.Condition_Present{Present: true}}
 	}
 }
 
@@ -219,9 +170,9 @@ func IfPresent() CallOption {
 func IfVersion(v Version) CallOption {
 	return func(c *callConfig) {
 		if v.IsZero() {
-			c.err = invalid("version", "the condition has the zero version, which no value has: use IfAbsent")
+			c.Err = invalid("version", "the condition has the zero version, which no value has: use IfAbsent")
 		}
-		c.condition = &kvv1.Condition{When: &kvv1.Condition_Version{Version: v.proto()}}
+		c.Condition = &kvv1.Condition{When: &kvv1.Condition_Version{Version: v.proto()}}
 	}
 }
 
@@ -230,13 +181,13 @@ func IfVersion(v Version) CallOption {
 func IfUnchanged(v Version, expiresAt time.Time) CallOption {
 	return func(c *callConfig) {
 		if v.IsZero() {
-			c.err = invalid("version", "the condition has the zero version, which no value has: use IfAbsent")
+			c.Err = invalid("version", "the condition has the zero version, which no value has: use IfAbsent")
 		}
 		same := &kvv1.Unchanged{Version: v.proto()}
 		if !expiresAt.IsZero() {
 			same.ExpiresAtMs = uint64(expiresAt.UnixMilli())
 		}
-		c.condition = &kvv1.Condition{When: &kvv1.Condition_Unchanged{Unchanged: same}}
+		c.Condition = &kvv1.Condition{When: &kvv1.Condition_Unchanged{Unchanged: same}}
 	}
 }
 
@@ -251,9 +202,9 @@ func IfUnchanged(v Version, expiresAt time.Time) CallOption {
 func RequestID(id string, first time.Time) CallOption {
 	return func(c *callConfig) {
 		if id == "" || len(id) > 64 {
-			c.err = invalid("request_id", "the identifier of the request has %d bytes: want 1 to 64", len(id))
+			c.Err = invalid("request_id", "the identifier of the request has %d bytes: want 1 to 64", len(id))
 		}
-		c.requestID, c.first = id, first
+		c.RequestID, c.First = id, first
 	}
 }
 
@@ -266,4 +217,4 @@ func invalid(field, format string, args ...any) *Error {
 }
 
 // WithoutRetries makes a write return at the first failure that leaves its outcome unknown.
-func WithoutRetries() CallOption { return func(c *callConfig) { c.noRetries = true } }
+func WithoutRetries() CallOption { return func(c *callConfig) { c.NoRetries = true } }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -19,14 +20,14 @@ import (
 )
 
 // A client within a node asks that node first, without a link, and others if it fails.
-func TestWithinNode(t *testing.T) {
+func TestOwnNode(t *testing.T) {
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		asked := 0
 		own := rpc.OwnNode{Address: w.Endpoints()[0], Wall: wallClock, Serve: func(_ context.Context, _ *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 			asked++
 			reply(&kvv1.SessionReply{Error: kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
 		}}
-		c := w.Client(client.WithinNode(own))
+		c := w.Client(clientopt.OwnNode[client.Value](own, nil))
 		defer c.Close()
 		for i, key := range []string{"a", "b", "c"} {
 			if _, err := c.Put(t.Context(), []byte(key), []byte("v")); err != nil || asked != i+1 {
@@ -43,16 +44,16 @@ func TestWithinNode(t *testing.T) {
 }
 
 // A write with a time to start by goes to the own node with that time, however large it is, and to no other node.
-func TestBeginWithinNode(t *testing.T) {
+func TestStartBy(t *testing.T) {
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		var limits []uint64
 		own := rpc.OwnNode{Address: w.Endpoints()[0], Wall: wallClock, Started: time.Now(), Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 			limits = append(limits, call.GetStartByMs())
 			reply(&kvv1.SessionReply{Error: kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown").Proto()})
 		}}
-		c := w.Client(client.WithinNode(own))
+		c := w.Client(clientopt.OwnNode[client.Value](own, nil))
 		defer c.Close()
-		by := client.BeginWithinNode(own.Started.Add(time.Minute))
+		by := clientopt.StartBy(own.Started.Add(time.Minute))
 		_, put := c.Put(t.Context(), []byte("k"), make([]byte, rpc.LargeBytes+1), by)
 		_, deleted := c.Delete(t.Context(), []byte("other"), by)
 		if !errors.Is(put, client.ErrOutcomeUnknown) || !errors.Is(deleted, client.ErrOutcomeUnknown) || !slices.Equal(limits, []uint64{60_000, 60_000}) {
@@ -67,7 +68,7 @@ func TestBeginWithinNode(t *testing.T) {
 }
 
 // Of several keys, the caller gets those that the own node has read in time.
-func TestGetWithinNode(t *testing.T) {
+func TestGetEach(t *testing.T) {
 	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		own := rpc.OwnNode{Address: w.Endpoints()[0], Wall: wallClock, Serve: func(_ context.Context, call *kvv1.SessionCall, reply func(*kvv1.SessionReply)) {
 			switch key := call.GetGet().GetKey(); string(key) {
@@ -78,10 +79,11 @@ func TestGetWithinNode(t *testing.T) {
 				reply(&kvv1.SessionReply{Response: &kvv1.SessionReply_Get{Get: &kvv1.GetResponse{Found: string(key) != "absent", Value: key}}})
 			}
 		}}
-		c := w.Client(client.WithinNode(own))
+		var reader clientopt.Reader[client.Value]
+		c := w.Client(clientopt.OwnNode(own, &reader))
 		defer c.Close()
 		var got []string
-		c.GetWithinNode(t.Context(), bytes.Fields([]byte("late a failed absent b")), func(i int, v client.Value, err error) {
+		reader.GetEach(t.Context(), "default", bytes.Fields([]byte("late a failed absent b")), func(i int, v client.Value, err error) {
 			got = append(got, fmt.Sprint(i, " ", string(v.Value), " ", errors.Is(err, client.ErrNotFound)))
 		})
 		if want := []string{"1 a false", "3 absent true", "4 b false"}; !slices.Equal(got, want) {

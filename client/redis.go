@@ -9,10 +9,6 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// Raw is for Kvasir's own ports and backups. Gets, scans, watches and transactions then treat the collections of Redis as they are stored,
-// with their pages. That form may change.
-func Raw() CallOption { return func(c *callConfig) { c.raw, c.watch.raw = true, true } }
-
 // collectionType returns Record.Type, given the type that a node has sent.
 func collectionType(sent string) string {
 	if sent == partition.PlainType {
@@ -45,9 +41,9 @@ func (c *Client) Redis(ctx context.Context, call RedisCall, opts ...CallOption) 
 		})}
 	})
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.namespace, retry: !call.Writes, writes: call.Writes, bytes: size, program: true,
+		key: key, namespace: cc.Namespace, retry: !call.Writes, writes: call.Writes, bytes: size, program: true,
 		make: func(epoch, _ uint64) *kvv1.SessionCall {
-			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Redis{Redis: &kvv1.RedisRequest{Namespace: cc.namespace, Key: key, Commands: commands, Writes: call.Writes, Epoch: epoch}}}
+			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Redis{Redis: &kvv1.RedisRequest{Namespace: cc.Namespace, Key: key, Commands: commands, Writes: call.Writes, Epoch: epoch}}}
 		},
 	})
 	return a.reply.GetRedis().GetReply(), err

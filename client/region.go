@@ -13,7 +13,7 @@ import (
 // WithRegion names the region of the program, in a cluster over several regions. The client asks only nodes of that region while any of
 // them answers, so that is what @local means in its quorums. Only the writes of a conditional namespace that names a region to propose
 // go to that one. Default: the region of the first endpoint.
-func WithRegion(name string) Option { return func(c *config) { c.region = name } }
+func WithRegion(name string) Option { return func(c *config) { c.Region = name } }
 
 // regionTimeout is how long an endpoint may take to name its region.
 const regionTimeout = time.Second
@@ -21,12 +21,12 @@ const regionTimeout = time.Second
 // findRegion checks the region of the options, or finds that of the first endpoint that names one.
 func (c *Client) findRegion(ctx context.Context, t *topology.Topology) error {
 	layout := t.Settings.Layout()
-	if c.cfg.region != "" && !layout.IsZero() && layout.Slots(c.cfg.region, quorum.MaxN) == 0 {
-		return invalid("region", "there is no region %q: the cluster has %s", c.cfg.region, layout)
+	if c.cfg.Region != "" && !layout.IsZero() && layout.Slots(c.cfg.Region, quorum.MaxN) == 0 {
+		return invalid("region", "there is no region %q: the cluster has %s", c.cfg.Region, layout)
 	}
-	for i := 0; !layout.IsZero() && c.cfg.region == "" && i < len(c.endpoints); i++ {
-		if c.cfg.region = t.RegionAt(c.endpoints[i]); c.cfg.region == "" {
-			c.cfg.region = c.askRegion(ctx, c.endpoints[i], t.Epoch)
+	for i := 0; !layout.IsZero() && c.cfg.Region == "" && i < len(c.endpoints); i++ {
+		if c.cfg.Region = t.RegionAt(c.endpoints[i]); c.cfg.Region == "" {
+			c.cfg.Region = c.askRegion(ctx, c.endpoints[i], t.Epoch)
 		}
 	}
 	return nil
@@ -50,7 +50,7 @@ func (c *Client) isFar(t *topology.Topology, region string) bool {
 	if region == "" || t.Settings.Regions == "" {
 		return false
 	}
-	own := c.cfg.region
+	own := c.cfg.Region
 	if own == "" {
 		own = t.RegionAt(c.endpoints[0])
 	}

@@ -4,50 +4,24 @@ import (
 	"context"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
-
-// tries is what the attempts of one write to a plain namespace have in common, so that the write takes effect once. Each attempt gets a
-// version above since. An attempt with again set writes only if the key has not changed since then, or has the same value.
-type tries struct {
-	since uint64
-	again bool
-	// fixed is set if since must stay as it is: it comes from the user of a port, or a part of a batch was written with it.
-	fixed bool
-	// unsureAt is when the last attempt failed that may have written something.
-	unsureAt time.Time
-}
-
-// begin chooses since for an attempt, unless an earlier one may have written something. The later it is, the fewer writes from before
-// the call are mistaken for later ones. So it is the clock of the node that is asked, or a later version that the client has seen.
-func (t *tries) begin(token uint64, nodeMillis int64) {
-	if !t.again && !t.fixed {
-		t.since = max(token, uint64(hlc.At(nodeMillis)))
-	}
-}
-
-// unsure notes that an attempt may have written something.
-func (t *tries) unsure() {
-	if t != nil {
-		t.again, t.unsureAt = true, time.Now()
-	}
-}
 
 // awaitClocks waits until the clocks of all nodes have passed the version of an earlier attempt. That version may be only on a node
 // that has died. If it were later than what is written next, it would replace that write when the node returns.
 func (c *Client) awaitClocks(ctx context.Context, req request) {
-	if req.tries == nil || req.tries.unsureAt.IsZero() {
+	if req.tries == nil || req.tries.UnsureAt.IsZero() {
 		return
 	}
 	if ns := c.view.Load().topology.Namespace(req.namespace); ns == nil || !ns.Conditional {
-		sleep(ctx, rpc.ClockMargin-time.Since(req.tries.unsureAt))
+		sleep(ctx, rpc.ClockMargin-time.Since(req.tries.UnsureAt))
 	}
 }
 
 // Attempts lets several calls of Batch count as one: see OneBatch. Its zero value is ready for use.
 type Attempts struct {
-	tries tries
+	tries clientopt.Tries
 	// named identifies the operations if the namespace may be conditional. epoch is that of all attempts.
 	named []*attempt
 	epoch uint64
@@ -57,7 +31,7 @@ type Attempts struct {
 
 // repeatAll marks all operations as repeats.
 func (a *Attempts) repeatAll() {
-	a.tries.again = true
+	a.tries.Again = true
 	for _, at := range a.named {
 		if at != nil {
 			at.again = true
@@ -67,7 +41,7 @@ func (a *Attempts) repeatAll() {
 
 // OneBatch is for a Batch that you send again, with the same operations, after it has failed. Give each call the same Attempts. The
 // operations then take effect once, as within one call, and none replaces what was written after its first attempt.
-func OneBatch(a *Attempts) CallOption { return func(c *callConfig) { c.attempts = a } }
+func OneBatch(a *Attempts) CallOption { return func(c *callConfig) { c.Attempts = a } }
 
 // nodeClock is the wall clock of a node, as far as the client has heard it.
 type nodeClock struct {

@@ -248,7 +248,7 @@ func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery,
 	}
 	began, pause, furthest := time.Now(), minBackoff, 0
 	for {
-		run, at, err := c.tryReport(ctx, r, q, cc.namespace)
+		run, at, err := c.tryReport(ctx, r, q, cc.Namespace)
 		if err == nil {
 			return run, nil
 		}
@@ -262,10 +262,10 @@ func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery,
 		if c.router.IsWrongCluster(at, err) {
 			continue
 		}
-		if progress := copyProgress(c.view.Load().topology, cc.namespace); progress > furthest {
+		if progress := copyProgress(c.view.Load().topology, cc.Namespace); progress > furthest {
 			began, furthest = time.Now(), progress
 		}
-		if !isRetryableReport(e) || time.Since(began) >= c.cfg.retryWindow {
+		if !isRetryableReport(e) || time.Since(began) >= c.cfg.RetryWindow {
 			return nil, publicError(e, at, false)
 		}
 		select {
@@ -308,7 +308,7 @@ func (c *Client) tryReport(ctx context.Context, r Report, q *kvv1.ReportQuery, n
 	if err != nil {
 		return nil, "", err
 	}
-	run := &reportRun{client: c, asked: ctx, silence: c.cfg.timeout, report: r, parts: parts, stats: ReportStats{Nodes: len(parts), InSync: true}}
+	run := &reportRun{client: c, asked: ctx, silence: c.cfg.Timeout, report: r, parts: parts, stats: ReportStats{Nodes: len(parts), InSync: true}}
 	var cancel context.CancelFunc
 	run.ctx, cancel = context.WithCancel(rpc.MeantFor(ctx, c.view.Load().topology.ClusterID))
 	forget := context.AfterFunc(c.run, cancel) // closing the client ends the report

@@ -57,7 +57,7 @@ func (c *Client) nearest(req request, now time.Time) (address string) {
 		return req.only
 	}
 	if !req.inRound() && c.prefersOwn(v, &req) {
-		return c.cfg.own.Address // even if it is no replica of the key
+		return c.cfg.Own.Address // even if it is no replica of the key
 	}
 	var few [8]candidate
 	all := few[:0]

@@ -44,14 +44,14 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 	if err != nil {
 		return err
 	}
-	if cc.requestID != "" {
+	if cc.RequestID != "" {
 		return invalid("request_id", "Transaction cannot have a RequestID, because it may commit more than once: use GetAll, then Commit with conditions and RequestID")
 	}
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
 	for tries := 0; ; tries++ {
 		began := time.Now()
-		tx := &Transaction{c: c, namespace: cc.namespace, raw: cc.raw, pinned: cc.pinned, reads: map[string]Value{}, writes: map[string]Operation{}}
+		tx := &Transaction{c: c, namespace: cc.Namespace, raw: cc.Raw, pinned: cc.Pinned, reads: map[string]Value{}, writes: map[string]Operation{}}
 		err := run(tx)
 		switch {
 		case tx.err != nil:
@@ -65,7 +65,7 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 		}
 		if tries == 0 { // it keeps its age, so it becomes the oldest, which waits for no other
 			age := c.lastTimestamp.Load()
-			opts = append(slices.Clip(opts), func(cc *callConfig) { cc.age = age })
+			opts = append(slices.Clip(opts), func(cc *callConfig) { cc.Age = age })
 		}
 		// Those that have met each other pause for different times.
 		if !errors.Is(err, ErrConflict) || !sleep(ctx, rand.N(1+min(time.Since(began)<<min(tries, 4), maxBackoff))) {
@@ -156,7 +156,7 @@ func (tx *Transaction) reread(ctx context.Context, all [][]byte) error {
 	for key := range tx.reads {
 		all = append(all, []byte(key))
 	}
-	values, err := tx.c.GetAll(ctx, all, Namespace(tx.namespace), func(cc *callConfig) { cc.raw, cc.pinned = tx.raw, tx.pinned })
+	values, err := tx.c.GetAll(ctx, all, Namespace(tx.namespace), func(cc *callConfig) { cc.Raw, cc.Pinned = tx.raw, tx.pinned })
 	for i, now := range values {
 		key := string(all[i])
 		before, read := tx.reads[key]
@@ -187,20 +187,20 @@ func (tx *Transaction) after(op Operation, before Value) Value {
 
 // Put stores a value under a key when the transaction is committed. It uses the options TTL and ExpiresAt.
 func (tx *Transaction) Put(key, value []byte, opts ...CallOption) {
-	cc := callConfig{namespace: tx.namespace}
+	cc := callConfig{Namespace: tx.namespace}
 	for _, o := range opts {
 		o(&cc)
 	}
-	switch cc.namespace = cmp.Or(cc.namespace, topology.DefaultNamespace); {
+	switch cc.Namespace = cmp.Or(cc.Namespace, topology.DefaultNamespace); {
 	case tx.err != nil:
-	case cc.condition != nil:
+	case cc.Condition != nil:
 		tx.err = invalid("condition", "a put of a transaction cannot have a condition: read the key, and decide by its value")
-	case cc.namespace != tx.namespace:
-		tx.err = invalid("namespace", "a put of a transaction cannot have the option Namespace(%q): all keys of the transaction are in namespace %s", cc.namespace, tx.namespace)
+	case cc.Namespace != tx.namespace:
+		tx.err = invalid("namespace", "a put of a transaction cannot have the option Namespace(%q): all keys of the transaction are in namespace %s", cc.Namespace, tx.namespace)
 	default:
-		tx.err = cmp.Or(cc.err, tx.c.checkOptions("a put of a transaction", ofKeys, &cc))
+		tx.err = cmp.Or(cc.Err, tx.c.checkOptions("a put of a transaction", ofKeys, &cc))
 	}
-	op := Operation{Value: append([]byte{}, value...), TTL: cc.ttl, ExpiresAt: cc.expiresAt}
+	op := Operation{Value: append([]byte{}, value...), TTL: cc.TTL, ExpiresAt: cc.ExpiresAt}
 	if earlier, written := tx.writes[string(key)]; written && op.TTL == KeepTTL {
 		op.TTL, op.ExpiresAt = earlier.TTL, earlier.ExpiresAt
 	}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -75,52 +76,38 @@ type Change struct {
 	Now uint64
 }
 
-// watchConfig has the options that only watches use.
-type watchConfig struct {
-	token                                 []byte
-	from, until                           time.Time
-	fromStart, inOrder, noList, raw, peek bool
-	streams                               bool
-	share, shares, maxDelivered           int
-	interrupted                           func(error)
-}
-
 // From makes a watch continue after the watermark that had a token. An empty token changes nothing. A token goes before
 // FromTime and FromStart, so these say where the first run of a program begins.
-func From(token []byte) CallOption { return func(c *callConfig) { c.watch.token = token } }
+func From(token []byte) CallOption { return func(c *callConfig) { c.Watch.Token = token } }
 
 // FromTime makes a watch begin with the changes that were made at a time.
-func FromTime(t time.Time) CallOption { return func(c *callConfig) { c.watch.from = t } }
+func FromTime(t time.Time) CallOption { return func(c *callConfig) { c.Watch.From = t } }
 
 // FromStart makes a watch begin with a list of all present records.
-func FromStart() CallOption { return func(c *callConfig) { c.watch.fromStart = true } }
+func FromStart() CallOption { return func(c *callConfig) { c.Watch.FromStart = true } }
 
 // Until makes a watch end with the watermark of a time. Changes then come as with InOrder.
-func Until(t time.Time) CallOption { return func(c *callConfig) { c.watch.until = t } }
-
-// Peek is for a watch with Until, after the writers have stopped. It then ends at once instead of after 5 s, without a watermark. It delivers
-// each key that has had an acknowledged write, and perhaps others, as Stored and WithoutValue, in any order: read them to see what they are.
-func Peek() CallOption { return func(c *callConfig) { c.watch.peek = true } }
+func Until(t time.Time) CallOption { return func(c *callConfig) { c.Watch.Until = t } }
 
 // InOrder makes a watch deliver every write, overwritten ones included, in the order of their times over all keys. Each comes
 // about 5 s after it was made.
-func InOrder() CallOption { return func(c *callConfig) { c.watch.inOrder = true } }
+func InOrder() CallOption { return func(c *callConfig) { c.Watch.InOrder = true } }
 
 // NoList makes a watch fail with ErrTokenTooOld where the log lacks changes. Otherwise it lists all present records then.
-func NoList() CallOption { return func(c *callConfig) { c.watch.noList = true } }
+func NoList() CallOption { return func(c *callConfig) { c.Watch.NoList = true } }
 
 // Share divides the keys into n shares, and makes a watch deliver only share i, 0 to n−1.
 func Share(i, n int) CallOption {
 	return func(c *callConfig) {
-		if c.watch.share, c.watch.shares = i, n; i < 0 || i >= n || n > 1<<16 {
-			c.err = fmt.Errorf("%w: there is no share %d of %d: the first has number 0, and there are at most 65536", ErrInvalidArgument, i, n)
+		if c.Watch.Share, c.Watch.Shares = i, n; i < 0 || i >= n || n > 1<<16 {
+			c.Err = fmt.Errorf("%w: there is no share %d of %d: the first has number 0, and there are at most 65536", ErrInvalidArgument, i, n)
 		}
 	}
 }
 
 // Interrupted has a function called whenever a watch loses its node or finds none, before it tries again.
 func Interrupted(notify func(cause error)) CallOption {
-	return func(c *callConfig) { c.watch.interrupted = notify }
+	return func(c *callConfig) { c.Watch.Interrupted = notify }
 }
 
 // watchIdleTimeout is after how long without a response a node counts as lost. Nodes send one each second.
@@ -132,17 +119,17 @@ const watchIdleTimeout = 10 * time.Second
 // It continues by itself when nodes fail or keys move. If the log no longer has the changes that it needs, it lists all
 // present records. Changes may come again after a list or a token, so skip a change if you have a greater version of its key.
 //
-// It uses the options Namespace, From, FromTime, FromStart, Until, Peek, InOrder, NoList, Share and Interrupted. Range.Limit
-// must be 0. It ends without an error only with Until, once a watermark has reached that time or a peek is complete. Errors match ErrFeedOff,
+// It uses the options Namespace, From, FromTime, FromStart, Until, InOrder, NoList, Share and Interrupted. Range.Limit
+// must be 0. It ends without an error only with Until, once a watermark has reached that time. Errors match ErrFeedOff,
 // ErrTokenTooOld, ErrNamespaceNotFound, ErrInvalidArgument, ErrNotAllowed, ErrClosed or the error of ctx.
 func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		cc, err := c.config("Watch", ofWatching, opts)
-		if err = cmp.Or(err, checkUnlimited("Watch", keys)); err == nil && cc.watch.fromStart && !cc.watch.from.IsZero() {
+		if err = cmp.Or(err, checkUnlimited("Watch", keys)); err == nil && cc.Watch.FromStart && !cc.Watch.From.IsZero() {
 			err = invalid("from", "a watch cannot begin both with FromTime and with FromStart: leave one of them out")
 		}
 		if err == nil {
-			w := &watch{client: c, keys: keys, namespace: cc.namespace, watchConfig: cc.watch, yield: yield, delivered: map[string]deliveredChange{}}
+			w := &watch{client: c, keys: keys, namespace: cc.Namespace, Watch: cc.Watch, yield: yield, delivered: map[string]deliveredChange{}}
 			err = w.run(ctx)
 		}
 		if err != nil && err != errWatchEnded {
@@ -156,7 +143,7 @@ var errWatchEnded = errors.New("the watch has ended")
 
 // watch is a watch under way, over one stream after the other.
 type watch struct {
-	watchConfig
+	clientopt.Watch
 	client    *Client
 	keys      Range
 	namespace string
@@ -206,8 +193,8 @@ func (w *watch) run(ctx context.Context) error {
 		if endsWatch(e) || w.torn {
 			return publicError(e, address, false)
 		}
-		if w.interrupted != nil {
-			w.interrupted(publicError(e, address, false))
+		if w.Interrupted != nil {
+			w.Interrupted(publicError(e, address, false))
 		}
 		select {
 		case <-ctx.Done():
@@ -229,21 +216,21 @@ func endsWatch(e *kverror.Error) bool {
 
 func (w *watch) request() *kvv1.WatchRequest {
 	r := &kvv1.WatchRequest{
-		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.raw, Labels: true,
-		Share: uint32(w.share), Shares: uint32(w.shares), InOrder: w.inOrder, NoList: w.noList, Peek: w.peek, Epoch: w.client.view.Load().topology.Epoch,
+		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.Raw, Labels: true,
+		Share: uint32(w.Share), Shares: uint32(w.Shares), InOrder: w.InOrder, NoList: w.NoList, Peek: w.Peek, Epoch: w.client.view.Load().topology.Epoch,
 	}
 	switch {
 	case w.listing: // the caller has a part of a list, and waits for its end
 		r.FromStart = true
-	case len(w.token) > 0:
-		r.Token = w.token
-	case !w.from.IsZero():
-		r.FromMs = uint64(max(1, w.from.UnixMilli()))
+	case len(w.Token) > 0:
+		r.Token = w.Token
+	case !w.From.IsZero():
+		r.FromMs = uint64(max(1, w.From.UnixMilli()))
 	default:
-		r.FromStart = w.fromStart
+		r.FromStart = w.FromStart
 	}
-	if !w.until.IsZero() {
-		r.UntilMs = uint64(max(1, w.until.UnixMilli()))
+	if !w.Until.IsZero() {
+		r.UntilMs = uint64(max(1, w.Until.UnixMilli()))
 	}
 	return r
 }
@@ -255,7 +242,7 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 	defer cancel()
 	defer context.AfterFunc(c.run, cancel)()
 	var options []grpc.DialOption
-	if c.cfg.own.Serve != nil { // a node watches for many users, and keeps a window full for each one that does not read
+	if c.cfg.Own.Serve != nil { // a node watches for many users, and keeps a window full for each one that does not read
 		options = append(options, grpc.WithInitialWindowSize(rpc.LargeBytes))
 	}
 	conn, err := c.transport.NewConn(address, options...)
@@ -305,7 +292,7 @@ func (w *watch) holdBack(resp *kvv1.WatchResponse, held []*kvv1.Change) []*kvv1.
 	}
 	w.heldBytes += size
 	changes := append(held, resp.GetChanges()...)
-	if w.streams && w.heldBytes > maxHeldBytes {
+	if w.Streams && w.heldBytes > maxHeldBytes {
 		resp.Changes, w.torn = changes, true
 		return nil
 	}
@@ -320,7 +307,7 @@ func (w *watch) holdBack(resp *kvv1.WatchResponse, held []*kvv1.Change) []*kvv1.
 	return slices.Clone(changes[n:])
 }
 
-// maxHeldBytes is about the most that a watch with StreamWithinNode holds back.
+// maxHeldBytes is about the most that a watch with clientopt.StreamTransactions holds back.
 const maxHeldBytes = 8 << 20
 
 // deliver yields the contents of a response, and reports whether the caller wants more.
@@ -345,10 +332,10 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 	if watermark == nil {
 		return true
 	}
-	if watermark.GetStalled() == "" || !bytes.Equal(w.token, watermark.GetToken()) { // in a long stall, there are many to search
+	if watermark.GetStalled() == "" || !bytes.Equal(w.Token, watermark.GetToken()) { // in a long stall, there are many to search
 		maps.DeleteFunc(w.delivered, func(_ string, d deliveredChange) bool { return d.timestamp <= watermark.GetTimestamp() })
 	}
-	w.token = bytes.Clone(watermark.GetToken())
+	w.Token = bytes.Clone(watermark.GetToken())
 	// The last stream may have got further than this one. A caller that takes its copy for one moment at each watermark must get the
 	// rest first.
 	if w.ordered() && watermark.GetTimestamp() < w.newest {
@@ -356,12 +343,12 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 	}
 	w.torn = false
 	return w.yield(Change{
-		Kind: Watermark, Token: bytes.Clone(w.token), Timestamp: watermark.GetTimestamp(), Time: time.UnixMilli(int64(watermark.GetTimeMs())), Stalled: watermark.GetStalled(),
+		Kind: Watermark, Token: bytes.Clone(w.Token), Timestamp: watermark.GetTimestamp(), Time: time.UnixMilli(int64(watermark.GetTimeMs())), Stalled: watermark.GetStalled(),
 		Now: watermark.GetNow(),
 	}, nil)
 }
 
-func (w *watch) ordered() bool { return w.inOrder || !w.until.IsZero() }
+func (w *watch) ordered() bool { return w.InOrder || !w.Until.IsZero() }
 
 // deliverChange yields a change unless the caller has it, and reports whether the caller wants more.
 func (w *watch) deliverChange(c Change) bool {
@@ -389,12 +376,12 @@ func (w *watch) markDelivered(c Change) bool {
 		delete(w.delivered, string(c.Key))
 		return true
 	case !known:
-	case order < 0 && (c.Timestamp <= last.timestamp || !w.inOrder): // a change of an expiry may be later, and yet have lost
+	case order < 0 && (c.Timestamp <= last.timestamp || !w.InOrder): // a change of an expiry may be later, and yet have lost
 		return false
 	case order == 0 && (c.Timestamp < last.timestamp || c.Timestamp == last.timestamp && c.ExpiresAt.Equal(last.expiresAt)):
 		return false
 	}
-	if len(w.delivered) >= cmp.Or(w.maxDelivered, defaultMaxDelivered) {
+	if len(w.delivered) >= cmp.Or(w.MaxDelivered, defaultMaxDelivered) {
 		clear(w.delivered)
 	}
 	w.delivered[string(c.Key)] = deliveredChange{c.Timestamp, c.Version, c.ExpiresAt, c.Kind == Deleted}

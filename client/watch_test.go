@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -45,7 +46,7 @@ func TestNoWatermarkWithinATransaction(t *testing.T) {
 		return &kvv1.Change{Key: []byte(key), Version: &kvv1.Version{Timestamp: 5}, Timestamp: 5}
 	}
 	var told []string
-	w := &watch{watchConfig: watchConfig{inOrder: true}, delivered: map[string]deliveredChange{}, yield: func(c Change, _ error) bool {
+	w := &watch{Watch: clientopt.Watch{InOrder: true}, delivered: map[string]deliveredChange{}, yield: func(c Change, _ error) bool {
 		told = append(told, c.Kind.String()+string(c.Key))
 		return true
 	}}
@@ -62,15 +63,15 @@ func TestTheNextStreamFindsAnOlderWrite(t *testing.T) {
 		return &kvv1.Change{Key: []byte(key), Version: &kvv1.Version{Timestamp: at}, Timestamp: at}
 	}
 	for name, test := range map[string]struct {
-		watchConfig
+		clientopt.Watch
 		want string
 	}{
-		"in order":      {watchConfig{inOrder: true}, "a c b(late) d e"},
-		"until":         {watchConfig{until: time.UnixMilli(100)}, "a c b(late) d e"},
-		"as it happens": {watchConfig{}, "a c b d e"},
+		"in order":      {clientopt.Watch{InOrder: true}, "a c b(late) d e"},
+		"until":         {clientopt.Watch{Until: time.UnixMilli(100)}, "a c b(late) d e"},
+		"as it happens": {clientopt.Watch{}, "a c b d e"},
 	} {
 		var told []string
-		w := &watch{watchConfig: test.watchConfig, delivered: map[string]deliveredChange{}, yield: func(c Change, _ error) bool {
+		w := &watch{Watch: test.Watch, delivered: map[string]deliveredChange{}, yield: func(c Change, _ error) bool {
 			told = append(told, string(c.Key)+map[bool]string{true: "(late)"}[c.Late])
 			return true
 		}}
@@ -176,7 +177,7 @@ func (largeFeed) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[k
 
 func TestACopyStreamsALargeTransaction(t *testing.T) {
 	stored, failed := 0, false
-	for change, err := range clientOf(t, largeFeed{}).Watch(t.Context(), Range{}, Until(time.Unix(3, 0)), StreamWithinNode()) {
+	for change, err := range clientOf(t, largeFeed{}).Watch(t.Context(), Range{}, Until(time.Unix(3, 0)), clientopt.StreamTransactions()) {
 		failed = err != nil
 		if change.Kind == Stored {
 			stored++

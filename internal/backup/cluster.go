@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -212,11 +213,11 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			}
 		}
 		if !copies || failed != nil {
-			fallback := client.FallbackComplete
+			fallback := clientopt.FallbackComplete
 			if o.regions != nil {
-				fallback = client.FallbackReachable
+				fallback = clientopt.FallbackReachable
 			}
-			failed, stopped = pass(c.scan(ctx, ns, next, client.Namespace(name), client.R(readQuorum(ns)), client.ScanFallback(fallback), client.Raw()))
+			failed, stopped = pass(c.scan(ctx, ns, next, client.Namespace(name), client.R(readQuorum(ns)), clientopt.ScanFallback(fallback), clientopt.Raw()))
 		}
 		if stopped {
 			return

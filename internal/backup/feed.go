@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
@@ -170,7 +171,7 @@ func (f clusterFeed) Changes(ctx context.Context, from Mark) iter.Seq2[client.Ch
 		}
 		wall := time.UnixMilli(t.Settings.TimeAhead.Wall(from.Time.Millis()))
 		for c, err := range f.cluster.Client.Watch(ctx, client.Range{},
-			client.Namespace(f.namespace.Name), client.From(from.Token), client.FromTime(wall), client.InOrder(), client.NoList(), client.Raw()) {
+			client.Namespace(f.namespace.Name), client.From(from.Token), client.FromTime(wall), client.InOrder(), client.NoList(), clientopt.Raw()) {
 			if err != nil {
 				err = f.explain(ctx, err)
 			}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -56,7 +57,7 @@ var probed = client.Range{End: []byte{0, 0}, KeysOnly: true}
 func (o *origin) probe(ctx context.Context, quorum string) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	_, _, err := o.cluster.Client.ScanPage(ctx, probed, nil, client.Namespace(o.namespace.Name), client.R(quorum), client.ScanFallback(client.FallbackComplete), client.Raw())
+	_, _, err := o.cluster.Client.ScanPage(ctx, probed, nil, client.Namespace(o.namespace.Name), client.R(quorum), clientopt.ScanFallback(clientopt.FallbackComplete), clientopt.Raw())
 	if errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrTimeout) {
 		return fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}

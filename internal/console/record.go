@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -91,7 +92,7 @@ func (s *store) collectionSize(key []byte) string {
 }
 
 func (s *store) collection(name []byte) (*foundCollection, error) {
-	v, err := s.get(name, client.Raw()) // with the viewer's rights
+	v, err := s.get(name, clientopt.Raw()) // with the viewer's rights
 	if v == nil {
 		return nil, err
 	}

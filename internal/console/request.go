@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
@@ -214,7 +215,7 @@ func (q *request) get(ctx context.Context, l *pageView, c *client.Client, t *top
 		q.Caveat = "In a conditional namespace, a get of a majority makes replicas agree that differ."
 	}
 	read := func(ctx context.Context, r string) (client.Value, error) {
-		v, err := c.Get(ctx, []byte(q.Key), q.options(client.R, r, client.Repair(client.RepairOff), client.Raw())...)
+		v, err := c.Get(ctx, []byte(q.Key), q.options(client.R, r, client.Repair(client.RepairOff), clientopt.Raw())...)
 		if v.Value = partition.Shown(v.Value); errors.Is(err, client.ErrNotFound) {
 			err = nil
 		}
@@ -300,7 +301,7 @@ func (q *request) records(ctx context.Context, c *client.Client, t *topology.Top
 	var reads sync.WaitGroup
 	for i, node := range nodes {
 		reads.Go(func() {
-			v, err := c.Get(ctx, []byte(q.Key), client.Namespace(q.Namespace), client.FromReplica(fmt.Sprint("#", node)), client.WithoutRetries(), client.Raw())
+			v, err := c.Get(ctx, []byte(q.Key), client.Namespace(q.Namespace), client.FromReplica(fmt.Sprint("#", node)), client.WithoutRetries(), clientopt.Raw())
 			v.Value = partition.Shown(v.Value)
 			r := record{node: t.NodeName(node), version: v.Receipt.Version, known: true}
 			switch {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
@@ -127,7 +128,7 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 func (m *mirror) confirm(ctx context.Context, n Namespace, token []byte) error {
 	m.Show(Status{Phase: Confirming})
 	quietAt := time.Now()
-	options := []client.CallOption{client.Namespace(n.Name), client.NoList(), client.From(token), client.Until(quietAt), client.Peek()}
+	options := []client.CallOption{client.Namespace(n.Name), client.NoList(), client.From(token), client.Until(quietAt), clientopt.Peek()}
 	for change, err := range n.Client.Watch(ctx, client.Range{KeysOnly: true}, options...) {
 		if err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/httpkv"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
@@ -30,6 +31,7 @@ type gateways struct {
 	lookups                     engine.Lookups
 	roster                      *roster.Roster
 	client                      atomic.Pointer[client.Client]
+	reader                      clientopt.Reader[client.Value]
 	end                         context.CancelFunc
 	serving                     sync.WaitGroup
 }
@@ -94,7 +96,7 @@ func (n *Node) startGateways() {
 			Client: g.client.Load, Topology: n.fence.Topology, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 			MemoryBytes: n.cfg.MemoryBytes, Lookups: &g.lookups, Roster: g.roster, SharesReads: n.coordinator.SharesReads, SlowLog: n.slowLog, Quota: n.quota,
-			Crossings: &g.crossings, AwaitThrottle: n.coordinator.AwaitThrottle,
+			Crossings: &g.crossings, AwaitThrottle: n.coordinator.AwaitThrottle, Reader: &g.reader,
 		}).Serve, g.redisListener)
 	}
 	if g.httpListener != nil {
@@ -116,7 +118,8 @@ func (n *Node) connectGateways(ctx context.Context) {
 	var options []client.Option
 	if n.cfg.role() == topology.Data {
 		serve := kvService{Coordinator: n.coordinator, node: n}.serveLocal
-		options = append(options, client.WithinNode(rpc.OwnNode{Incarnation: n.id.Incarnation, Address: n.cfg.Advertise, Started: n.started, Wall: n.clock.Wall, Serve: serve}))
+		own := rpc.OwnNode{Incarnation: n.id.Incarnation, Address: n.cfg.Advertise, Started: n.started, Wall: n.clock.Wall, Serve: serve}
+		options = append(options, clientopt.OwnNode(own, &n.gateways.reader))
 	}
 	for {
 		c, err := n.newClient(ctx, options...)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 )
 
@@ -35,7 +36,7 @@ func (r *restore) firstDifference(ctx context.Context, c *client.Client, name st
 	in, rule := client.Namespace(name), r.kind().Rule
 	end := sync.OnceValue(func() time.Time { return r.endOfTarget(ctx) })
 	recent := func(v client.Version) bool { return hlc.Timestamp(v.Timestamp).Time().After(end()) }
-	next, stop := iter.Pull2(c.Scan(ctx, client.Range{KeysOnly: true}, in, client.Raw()))
+	next, stop := iter.Pull2(c.Scan(ctx, client.Range{KeysOnly: true}, in, clientopt.Raw()))
 	defer stop()
 	have, failure, more := next()
 	// extraBefore advances to a key, or to the end for nil. It stops at a record that should not be there.
@@ -60,7 +61,7 @@ func (r *restore) firstDifference(ctx context.Context, c *client.Client, name st
 			}
 			have, failure, more = next()
 		case !rec.Expired(time.Now()): // a restore writes no tombstones, so one proves a later deletion
-			now, err := c.Get(ctx, rec.Key, in, client.Raw())
+			now, err := c.Get(ctx, rec.Key, in, clientopt.Raw())
 			if err != nil && !errors.Is(err, client.ErrNotFound) {
 				return nil, err
 			}

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/habits"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/present/display"
@@ -112,7 +113,7 @@ func printMembers(ctx context.Context, term *terminal.Terminal, c *client.Client
 	if err != nil {
 		return err
 	}
-	v, err := c.Get(ctx, name, client.Namespace(namespace), client.Raw())
+	v, err := c.Get(ctx, name, client.Namespace(namespace), clientopt.Raw())
 	if err != nil {
 		return err
 	}
@@ -163,7 +164,7 @@ func valuesOf(ctx context.Context, c *client.Client, f *terminal.RecordFlags, ke
 			v, err := c.Get(ctx, []byte(key), f.Options()...)
 			kind := ""
 			if dump.IsWrongType(err) {
-				v, err = c.Get(ctx, []byte(key), append(f.Options(), client.Raw())...)
+				v, err = c.Get(ctx, []byte(key), append(f.Options(), clientopt.Raw())...)
 				kind, v.Value = partition.TypeOf(v.Value), partition.Shown(v.Value)
 			}
 			if errors.Is(err, client.ErrNotFound) {

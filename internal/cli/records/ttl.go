@@ -9,6 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 )
@@ -60,7 +61,7 @@ func printTTL(ctx context.Context, term *terminal.Terminal, cluster *connect.Con
 		return err
 	}
 	defer c.Close()
-	v, err := c.Get(ctx, []byte(key), append(f.Options(), client.Raw())...)
+	v, err := c.Get(ctx, []byte(key), append(f.Options(), clientopt.Raw())...)
 	if err != nil {
 		return f.Missing(key, err)
 	}

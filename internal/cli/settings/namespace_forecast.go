@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
@@ -124,7 +125,7 @@ func (f *forecast) scan(ctx context.Context) error {
 	f.term.Sayf("reading the records of namespace %s", f.old.Name)
 	began, unfit, owner := time.Now(), 0, []byte(nil)
 	f.bytes, f.partitions = 0, map[string]uint64{}
-	for r, err := range c.Scan(ctx, client.Range{}, client.Namespace(f.old.Name), client.Raw()) {
+	for r, err := range c.Scan(ctx, client.Range{}, client.Namespace(f.old.Name), clientopt.Raw()) {
 		if err != nil {
 			return err
 		}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
@@ -45,7 +46,7 @@ func (x *exchange) readRepetition() (client.CallOption, error) {
 		case int64(by) < x.cfg.Wall():
 			return nil, kverror.Errorf(codes.Unavailable, kverror.ReasonTooLate, "the write arrived after the time in %s, and nothing was written", startByHeader)
 		case id == "" || ns != nil && !ns.Conditional:
-			return client.BeginWithinNode(now.Add(left)), nil
+			return clientopt.StartBy(now.Add(left)), nil
 		default:
 			x.unsureOfNamespace = true
 		}
@@ -75,7 +76,7 @@ func (x *exchange) readTries() (client.CallOption, error) {
 	if err != nil {
 		return nil, badRequest(againHeader, "%s %.32q: want true or false", againHeader, againText)
 	}
-	return client.RepeatWithinNode(since, again), nil
+	return clientopt.Repeat(since, again), nil
 }
 
 // earliestSince is in 1973, in milliseconds. A time before that is one in milliseconds that was not multiplied.

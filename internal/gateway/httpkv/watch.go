@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -21,7 +22,7 @@ const eventsType = "text/event-stream"
 
 // readWatchOptions reads where a watch begins.
 func (x *exchange) readWatchOptions() ([]client.CallOption, error) {
-	options := []client.CallOption{client.Namespace(x.namespace), client.RememberWithinNode(4096)}
+	options := []client.CallOption{client.Namespace(x.namespace), clientopt.MaxDelivered(4096)}
 	for name, option := range map[string]client.CallOption{"from_start": client.FromStart(), "in_order": client.InOrder()} {
 		if on, err := x.flag(name); err != nil {
 			return nil, err

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
@@ -22,7 +23,7 @@ import (
 // pages returns how many pages a namespace has.
 func (c *cluster) pages(t *testing.T, namespace string) (n int) {
 	t.Helper()
-	for _, err := range c.Scan(t.Context(), client.Range{Prefix: partition.PagePrefix(nil), KeysOnly: true}, client.Namespace(namespace), client.Raw()) {
+	for _, err := range c.Scan(t.Context(), client.Range{Prefix: partition.PagePrefix(nil), KeysOnly: true}, client.Namespace(namespace), clientopt.Raw()) {
 		if n++; err != nil {
 			t.Fatal(err)
 		}
@@ -231,7 +232,7 @@ func TestOtherDoorsSeeNoPages(t *testing.T) {
 	if r.do("del", "late"); !dump.IsWrongType(err) {
 		t.Errorf("an update of a key that becomes a set meanwhile: %v", err)
 	}
-	stored, _, _ := c.ScanPage(ctx, client.Range{}, nil, in, client.Raw())
+	stored, _, _ := c.ScanPage(ctx, client.Range{}, nil, in, clientopt.Raw())
 	for text, args := range map[string][]string{"mark collections": {"set", "forged", string(stored[0].Value)}, "reserved": {"set", string(stored[2].Key), "v"}} {
 		r.says(text, args...)
 		r.says(text, append([]string{"eval", "return redis.call(unpack(ARGV))", "0"}, args...)...)
@@ -239,7 +240,7 @@ func TestOtherDoorsSeeNoPages(t *testing.T) {
 	if _, err := c.Redis(ctx, client.RedisCall{Key: key, Commands: [][]string{{"del", "q"}}}, in); !errors.Is(err, client.ErrInvalidArgument) {
 		t.Errorf("a call that may only read deletes a key: %v", err)
 	}
-	if _, err := c.Commit(ctx, []client.Operation{{Key: stored[2].Key, Delete: true}}, in, client.Raw()); err != nil {
+	if _, err := c.Commit(ctx, []client.Operation{{Key: stored[2].Key, Delete: true}}, in, clientopt.Raw()); err != nil {
 		t.Fatal(err)
 	}
 	r.says("is damaged", "lrange", "q", "0", "-1")

@@ -209,16 +209,15 @@ type readResult struct {
 // prefetch reads the keys of GET commands all at once, so that these need no goroutines. It shows nothing: each call still checks
 // whether it may run, and the rights of the user. It returns the size of the values.
 func (c *conn) prefetch(gets []*call) (size int) {
-	db := c.db()
-	if len(gets) < 2 || db == nil || c.caller == nil || !c.caller.Uses(c.located, c.namespace) {
+	if len(gets) < 2 || c.db() == nil || c.cfg.Reader.GetEach == nil || c.caller == nil || !c.caller.Uses(c.located, c.namespace) {
 		return 0
 	}
 	results := make([]readResult, len(gets))
-	db.GetWithinNode(c.ctx, topology.Convert(gets, func(get *call) []byte { return c.database.Stored(get.args[1]) }), func(i int, v client.Value, err error) {
+	c.cfg.Reader.GetEach(c.ctx, c.namespace, topology.Convert(gets, func(get *call) []byte { return c.database.Stored(get.args[1]) }), func(i int, v client.Value, err error) {
 		if size += len(v.Value); err == nil || errors.Is(err, client.ErrNotFound) {
 			results[i], gets[i].ahead = readResult{v, err}, &results[i]
 		}
-	}, c.ns())
+	})
 	return size
 }
 

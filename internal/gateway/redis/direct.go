@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
@@ -125,7 +126,7 @@ func (c *call) read(key []byte) (v client.Value, _ error) {
 	case c.ahead != nil:
 		v, err = c.ahead.Value, c.ahead.err
 	default:
-		v, err = c.db().Get(c.ctx, bytes.Clone(key), c.ns(), client.Raw()) // it may still be sent when Get has returned
+		v, err = c.db().Get(c.ctx, bytes.Clone(key), c.ns(), clientopt.Raw()) // it may still be sent when Get has returned
 	}
 	if errors.Is(err, client.ErrNotFound) {
 		done(nil)
@@ -285,7 +286,7 @@ func (r *directRows) Scan(keys engine.Range, yield func(key, value []byte) bool)
 	defer func() { done(err) }()
 	wanted, options := client.Range{Prefix: keys.Prefix, Start: keys.Start, Limit: keys.Limit, KeysOnly: !keys.Values}, []client.CallOption{r.ns()}
 	if keys.Values {
-		wanted.End, options = partition.PagePrefix(nil), append(options, client.Raw())
+		wanted.End, options = partition.PagePrefix(nil), append(options, clientopt.Raw())
 	}
 	for rec, err := range r.db().Scan(r.ctx, wanted, options...) {
 		if err != nil || !yield(rec.Key, rec.Value) {

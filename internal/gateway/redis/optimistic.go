@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -80,7 +81,7 @@ func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.R
 			return errReplaced
 		}
 		return err
-	}, c.ns(), client.Raw(), client.PinWithinNode(namespaceID))
+	}, c.ns(), clientopt.Raw(), clientopt.PinNamespace(namespaceID))
 	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == kverror.ReasonNamespaceChanged && !e.Is(client.ErrOutcomeUnknown) {
 		time.Sleep(replacedPause)
 		err = errReplaced
@@ -129,7 +130,7 @@ func (r *optimisticRows) readPage(key []byte) (client.Value, error) {
 	if v, ok := r.ahead.Load(string(key)); ok {
 		return v.(client.Value), nil
 	}
-	return r.db().Get(r.ctx, key, r.ns(), client.Raw())
+	return r.db().Get(r.ctx, key, r.ns(), clientopt.Raw())
 }
 
 // readAhead reads the pages of the last try, many at once. One after the other, they would take longer than other writes wait.

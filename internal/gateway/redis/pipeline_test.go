@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
@@ -112,7 +113,7 @@ func TestIdleWorkersShareAProbe(t *testing.T) {
 		v, err := tx.Get(t.Context(), []byte("other"))
 		tx.Put(fmt.Append(nil, "q", workers-1), v.Value)
 		return err
-	}, client.Namespace("none"), client.Raw()); err != nil {
+	}, client.Namespace("none"), clientopt.Raw()); err != nil {
 		t.Fatal(err)
 	}
 	last.hears(texts(fmt.Sprint("q", workers-1), "job"))

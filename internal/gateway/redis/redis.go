@@ -17,6 +17,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
@@ -39,6 +40,8 @@ type Config struct {
 	Crossings *crossing.Sampler
 	// Client returns a client of the cluster that may do everything, or nil while there is none yet.
 	Client func() *client.Client
+	// Reader belongs to that client, and may be used once Client has returned it. It stays empty on a reporting node.
+	Reader *clientopt.Reader[client.Value]
 	// Topology returns the topology in use.
 	Topology func() *topology.Topology
 	// SharesReads is coordinator.Coordinator.SharesReads.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
@@ -127,7 +128,7 @@ func (c *call) copies(ctx context.Context, w written) int {
 	var count atomic.Int64
 	for _, s := range t.Slots(t.VnodeOf(ns, w.key), ns.N) {
 		asked.Go(func() {
-			v, err := c.db().Get(ctx, w.key, client.Namespace(w.namespace), client.Raw(), client.FromReplica(fmt.Sprintf("#%d", s.Read)))
+			v, err := c.db().Get(ctx, w.key, client.Namespace(w.namespace), clientopt.Raw(), client.FromReplica(fmt.Sprintf("#%d", s.Read)))
 			if (err == nil || errors.Is(err, client.ErrNotFound)) && v.Receipt.Version.Compare(w.version) >= 0 {
 				count.Add(1)
 			}

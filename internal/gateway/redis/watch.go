@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -65,7 +66,7 @@ func (c *call) readWatched(keys [][]byte) (rows []engine.Row, err error) {
 	for batch := txn.MaxKeys; len(rows) < len(keys); {
 		rest := keys[len(rows):]
 		batch = min(batch, len(rest))
-		values, err := c.db().GetAll(c.ctx, rest[:batch], c.ns(), client.Raw())
+		values, err := c.db().GetAll(c.ctx, rest[:batch], c.ns(), clientopt.Raw())
 		switch {
 		case batch > 1 && errors.Is(err, client.ErrInvalidArgument): // the keys or values may be too large for one request
 			batch /= 2

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -108,8 +109,8 @@ func (c *copier) watch(ctx context.Context, token []byte, steps chan<- *step) er
 const maxRemembered = 1 << 14
 
 func (c *copier) changes(ctx context.Context, from client.CallOption) func(func(client.Change, error) bool) {
-	return c.from.Watch(ctx, client.Range{}, from, client.Namespace(c.source.Name), client.InOrder(), client.NoList(), client.Raw(),
-		client.RememberWithinNode(maxRemembered), client.StreamWithinNode(), client.Interrupted(func(err error) { c.stall(err.Error()) }))
+	return c.from.Watch(ctx, client.Range{}, from, client.Namespace(c.source.Name), client.InOrder(), client.NoList(), clientopt.Raw(),
+		clientopt.MaxDelivered(maxRemembered), clientopt.StreamTransactions(), client.Interrupted(func(err error) { c.stall(err.Error()) }))
 }
 
 // present returns a watermark that the source's logs have just closed. A scan that begins afterwards has all that precedes it.
@@ -251,7 +252,7 @@ func (c *copier) leftToScan(r *copied) bool {
 
 // scanPage copies the next page of the source's records.
 func (c *copier) scanPage(ctx context.Context) error {
-	options := []client.CallOption{client.Namespace(c.source.Name), client.Raw(), client.ScanWithinNode()}
+	options := []client.CallOption{client.Namespace(c.source.Name), clientopt.Raw(), clientopt.ByVnodes()}
 	if !c.source.Conditional {
 		options = append(options, client.R(strconv.Itoa(c.source.Cover().Any())), client.Repair(client.RepairBlocking))
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -91,7 +92,7 @@ func (m *pageMover) askSource(ctx context.Context, id, page []byte) (placement, 
 // get returns a page, which has no value if it is absent.
 func (m *pageMover) get(ctx context.Context, c *client.Client, ns *topology.Namespace, key []byte) (v client.Value, _ error) {
 	err := m.insist(ctx, func(ctx context.Context) (err error) {
-		if v, err = c.Get(ctx, key, client.Namespace(ns.Name), client.Raw()); errors.Is(err, client.ErrNotFound) {
+		if v, err = c.Get(ctx, key, client.Namespace(ns.Name), clientopt.Raw()); errors.Is(err, client.ErrNotFound) {
 			return nil
 		}
 		return err
@@ -142,7 +143,7 @@ func (m *pageMover) settle(ctx context.Context, id []byte, p placement) (_ place
 		var page []client.Record
 		if err := m.insist(ctx, func(ctx context.Context) (err error) {
 			var next []byte
-			if page, next, err = m.own.ScanPage(ctx, client.Range{Prefix: partition.PagePrefix(id)}, token, client.Namespace(m.target.Name), client.Raw()); err == nil {
+			if page, next, err = m.own.ScanPage(ctx, client.Range{Prefix: partition.PagePrefix(id)}, token, client.Namespace(m.target.Name), clientopt.Raw()); err == nil {
 				token = next
 			}
 			return err

@@ -95,7 +95,8 @@ func packages(t *testing.T) []pkg {
 	return all
 }
 
-// short returns the path of a package below internal, "client" for the client library, and "" for all others.
+// short returns the path of a package below internal, "client" for the client library, and "" for all others. So the library and
+// internal/client have the same rules.
 func short(path string) string {
 	if path == module+"/client" {
 		return "client"

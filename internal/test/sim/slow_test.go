@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/view"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -100,7 +101,7 @@ func TestRateLimit(t *testing.T) {
 		}
 		began = time.Now()
 		put(t, c, "k", "v")
-		if _, _, err := c.ScanPage(t.Context(), client.Range{}, nil, in, client.Raw()); err != nil || time.Since(began) > 200*time.Millisecond {
+		if _, _, err := c.ScanPage(t.Context(), client.Range{}, nil, in, clientopt.Raw()); err != nil || time.Since(began) > 200*time.Millisecond {
 			t.Errorf("another namespace and the scan of a backup take %s: %v", time.Since(began), err)
 		}
 		want(t, c, "1", "v", in) // the client tries again

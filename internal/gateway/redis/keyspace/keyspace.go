@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
@@ -109,7 +110,7 @@ func (f *Notifier) Run(ctx context.Context) error {
 		keys = client.Range{End: collection.NotesEnd()}
 		defer f.endGroup()
 	}
-	for change, err := range f.cfg.Cluster.Watch(ctx, keys, client.Namespace(f.cfg.Namespace), client.NoList(), client.Raw()) {
+	for change, err := range f.cfg.Cluster.Watch(ctx, keys, client.Namespace(f.cfg.Namespace), client.NoList(), clientopt.Raw()) {
 		switch {
 		case err != nil:
 			return err
@@ -263,7 +264,7 @@ func (f *Notifier) checkDue(ctx context.Context) {
 		var reads sync.WaitGroup
 		for i, e := range due {
 			reads.Go(func() {
-				values[i], errs[i] = f.cfg.Cluster.Get(ctx, []byte(e.key), client.Namespace(f.cfg.Namespace), client.Raw())
+				values[i], errs[i] = f.cfg.Cluster.Get(ctx, []byte(e.key), client.Namespace(f.cfg.Namespace), clientopt.Raw())
 			})
 		}
 		reads.Wait()
