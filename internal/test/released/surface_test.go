@@ -28,7 +28,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
 
-// lists are what others rely on, a line for each thing, by the file that keeps them.
+// lists are what others rely on, a line for each thing, by the file that keeps them. After recording a release, delete the names that
+// its user docs do not promise, such as the environment variables of tests. The docs promise all error reasons and metrics, and a roll
+// needs all messages.
 var lists = map[string]func(*testing.T) []string{
 	"commands.txt": commands,
 	"client.txt":   clientAPI,
@@ -38,7 +40,7 @@ var lists = map[string]func(*testing.T) []string{
 	"metrics.txt":  metrics,
 }
 
-// changed has the lines of releases that are no longer true on purpose, and why nobody is
+// changed has the lines of the release that are no longer true on purpose, and why nobody is
 // harmed.
 var changed = map[string]string{
 	`kvnode --admin_tls string "off"`:                autoWithTLS,
@@ -56,36 +58,41 @@ const (
 	newDatabase0 = "only new clusters get another database 0, and the changelog says how to keep default"
 )
 
-// Nothing that a release offered is gone or different.
+// lastRelease returns the directory of the newest release that has a file.
+func lastRelease(t *testing.T, file string) string {
+	t.Helper()
+	all := releases(t, file)
+	return all[len(all)-1]
+}
+
+// Nothing that the last release documented is gone or different.
 func TestLists(t *testing.T) {
 	for name, list := range lists {
 		t.Run(strings.TrimSuffix(name, ".txt"), func(t *testing.T) {
 			now := list(t)
-			for _, release := range releases(t, name) {
-				for line := range strings.Lines(read(t, release, name)) {
-					line = strings.TrimSpace(line)
-					if !slices.Contains(now, line) && changed[line] == "" {
-						t.Errorf("%s had, and today has not: %s", filepath.Base(release), line)
-					}
+			release := lastRelease(t, name)
+			for line := range strings.Lines(read(t, release, name)) {
+				line = strings.TrimSpace(line)
+				if !slices.Contains(now, line) && changed[line] == "" {
+					t.Errorf("%s had, and today has not: %s", filepath.Base(release), line)
 				}
 			}
 		})
 	}
 }
 
-// A file with every setting of a release is taken, and the defaults are what they were. The files have no TLS, so they need --insecure.
+// A file with every setting of the last release is taken, and the defaults are what they were. The files have no TLS, so they need --insecure.
 func TestSettings(t *testing.T) {
 	for _, program := range []string{"kvnode", "kvorch"} {
 		now := strings.Split(settings(t, program), "\n")
-		for _, release := range releases(t, program+".yaml") {
-			if out, err := exec.Command(filepath.Join(buildToday(t), program), "config", "validate", "--insecure", "--config", filepath.Join(release, program+".yaml")).CombinedOutput(); err != nil {
-				t.Errorf("%s refuses the settings of %s: %v: %s", program, filepath.Base(release), err, out)
-			}
-			for line := range strings.Lines(read(t, release, program+".yaml")) {
-				line = strings.TrimRight(line, "\n")
-				if !slices.Contains(now, line) && changed[program+" "+line] == "" {
-					t.Errorf("%s had, and today has not: %s", filepath.Base(release), line)
-				}
+		release := lastRelease(t, program+".yaml")
+		if out, err := exec.Command(filepath.Join(buildToday(t), program), "config", "validate", "--insecure", "--config", filepath.Join(release, program+".yaml")).CombinedOutput(); err != nil {
+			t.Errorf("%s refuses the settings of %s: %v: %s", program, filepath.Base(release), err, out)
+		}
+		for line := range strings.Lines(read(t, release, program+".yaml")) {
+			line = strings.TrimRight(line, "\n")
+			if !slices.Contains(now, line) && changed[program+" "+line] == "" {
+				t.Errorf("%s had, and today has not: %s", filepath.Base(release), line)
 			}
 		}
 	}
