@@ -727,7 +727,8 @@ class _Cluster:
             size = min(left + (last is not None), 1000)  # a page may begin with the last key again
             prefer = {"Prefer": "page=" + page.resume if page.resume else "page"}
             bound = "end" if query["reverse"] else "start"
-            page = await self.call(_Request("scan", {**query, bound: last or query[bound], "limit": size}, timeout, None, prefer), lambda _, b: _page(b))
+            request = _Request("scan", {**query, bound: last or query[bound], "limit": size}, timeout, None, prefer)
+            page = await self.call(request, lambda _, body: _page(body))
             records = [record for record in page.records if last is None or query["reverse"] or record.key > last]
             for record in records:
                 if left:
