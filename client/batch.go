@@ -3,9 +3,7 @@ package client
 import (
 	"bytes"
 	"errors"
-	"time"
 
-	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -34,9 +32,6 @@ func newBatch(ops []Operation, conditional bool, epoch uint64, earlier *Attempts
 	}
 	b := &batch{results: make([]Result, len(ops)), maybeDone: make([]bool, len(ops)), attempts: earlier}
 	for i, op := range ops {
-		if !op.ExpiresAt.IsZero() && !op.Delete { // as in Put, for nodes that ignore the point in time
-			op.TTL = min(max(time.Until(op.ExpiresAt), time.Millisecond), record.MaxTTL)
-		}
 		b.wire = append(b.wire, op.proto())
 		b.pending = append(b.pending, i)
 	}
@@ -55,11 +50,6 @@ func (op Operation) proto() *kvv1.BatchOperation {
 	return m
 }
 
-// onlyForCommit reports whether an operation has something that nodes of older versions would ignore in a batch.
-func (op Operation) onlyForCommit() bool {
-	return op.Check || op.Increment || op.Append
-}
-
 // condition returns the condition of an operation.
 func (op Operation) condition() *kvv1.Condition {
 	if op.If == nil {
@@ -67,7 +57,7 @@ func (op Operation) condition() *kvv1.Condition {
 	}
 	var cc callConfig
 	op.If(&cc)
-	return cc.condition
+	return cc.Condition
 }
 
 // check returns an error for an operation that can never succeed.
@@ -88,6 +78,7 @@ func (b *batch) message(token uint64) (ops []*kvv1.BatchOperation) {
 		if at := b.attempts.named[i]; at != nil { // what was sent must not change
 			op = &kvv1.BatchOperation{
 				Key: op.Key, Value: op.Value, Delete: op.Delete, TtlMs: op.TtlMs, ExpiresAtMs: op.ExpiresAtMs, Condition: op.Condition, Attempt: at.proto(token),
+				Check: op.Check, Increment: op.Increment, Append: op.Append, // the node refuses these
 			}
 		}
 		ops = append(ops, op)
@@ -122,7 +113,7 @@ func (b *batch) bytes() (n int) {
 // answered notes the results of a round, and leaves in pending the operations that are to be sent again. While windowOpen is set, these
 // include the ones for which too few replicas were alive.
 func (b *batch) answered(a answered, retry, windowOpen bool) {
-	b.attempts.answered, b.attempts.tries.fixed = true, true
+	b.attempts.answered, b.attempts.tries.Fixed = true, true
 	var again []int
 	for j, r := range a.reply.GetBatch().GetResults() {
 		i := b.pending[j]
@@ -135,7 +126,7 @@ func (b *batch) answered(a answered, retry, windowOpen bool) {
 		m := req.classify(e)
 		b.maybeDone[i] = b.maybeDone[i] || a.maybeDone || m.maybeDone
 		if m.maybeDone {
-			b.attempts.tries.unsure()
+			b.attempts.tries.Unsure()
 		}
 		b.results[i].Err = publicError(e, "", b.maybeDone[i] && m.next != failDefinitively)
 		if m.next != failDefinitively {
