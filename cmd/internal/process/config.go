@@ -25,6 +25,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/yamlfile"
 )
 
 // field is a setting in a configuration.
@@ -221,10 +222,10 @@ func load(cfg any, path, envPrefix string, environ func() []string, flags *pflag
 			err = unknown(k, keys)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("configuration file %s: %w", path, parse.ExplainYAML(text, err))
+			return nil, fmt.Errorf("configuration file %s: %w", path, yamlfile.Explain(text, err))
 		}
-		if line := parse.SecondYAMLDocument(text); line > 0 { // no error, because processes have started with such files
-			warnings = append(warnings, fmt.Sprintf("configuration file %s: the settings from line %d on are ignored: delete the line --- before them", path, line))
+		if err := yamlfile.CheckOneDocument(text); err != nil { // only a warning, because processes have started with such files
+			warnings = append(warnings, fmt.Sprintf("configuration file %s: %v", path, err))
 		}
 	}
 	var strange []string

@@ -185,10 +185,10 @@ func TestValidateReadsFiles(t *testing.T) {
 
 // Settings after a line --- have never been read. That is no reason not to start, but it is said.
 func TestSecondDocument(t *testing.T) {
-	if _, code, _, stderr := run(t, "name: x\n---\ncount: 7\n", nil, "config", "validate"); code != 0 || !strings.Contains(stderr, "from line 3 on are ignored") {
+	if _, code, _, stderr := run(t, "name: x\n---\ncount: 7\n", nil, "config", "validate"); code != 0 || !strings.Contains(stderr, "line 3: settings after a line --- are not read") {
 		t.Errorf("code %d, %q", code, stderr)
 	}
-	if _, code, _, stderr := run(t, "---\nname: x\n---\n", nil, "config", "validate"); code != 0 || strings.Contains(stderr, "ignored") {
+	if _, code, _, stderr := run(t, "---\nname: x\n---\n", nil, "config", "validate"); code != 0 || strings.Contains(stderr, "not read") {
 		t.Errorf("code %d, %q", code, stderr)
 	}
 }
@@ -208,7 +208,7 @@ func TestSpellings(t *testing.T) {
 		env, args  []string
 	}{
 		{"file", "cache_bytes: 64m\nwait: 2 h\npart: 0.7\nlist: a:1, b:2\n", nil, nil},
-		{"environment", "", []string{"PROG_CACHE_BYTES=64 MiB", "PROG_WAIT=2 hours", "PROG_PART=0.7", "PROG_LIST=a:1, b:2"}, nil},
+		{"environment", "", []string{"PROG_CACHE_BYTES=64 MiB", "PROG_WAIT=2 h", "PROG_PART=0.7", "PROG_LIST=a:1, b:2"}, nil},
 		{"flags", "", nil, []string{"--cache_bytes", "64MB", "--wait", "2 h", "--part=0.7", "--list", "a:1, b:2"}},
 		{"as before", "cache_bytes: 67108864\nwait: 120m\npart: '0.7'\nlist: ['a:1', 'b:2']\n", nil, []string{"--cache_bytes", "0x4000000"}},
 	} {

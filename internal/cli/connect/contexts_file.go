@@ -14,7 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/core/yamlfile"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -72,7 +72,7 @@ func (d ConfigDir) LoadContexts() (*Contexts, error) {
 	dec := yaml.NewDecoder(bytes.NewReader(b))
 	dec.KnownFields(true)
 	if err := dec.Decode(c); err != nil && !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("contexts file %s: %w", d.contextsFile(), parse.ExplainYAML(b, err))
+		return nil, fmt.Errorf("contexts file %s: %w", d.contextsFile(), yamlfile.Explain(b, err))
 	}
 	if c.ByName == nil {
 		c.ByName = map[string]Context{}

@@ -11,8 +11,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/core/yamlfile"
 )
 
 // maxSettingsFile bounds the size of a settings file.
@@ -53,10 +53,10 @@ func parseSettings(b []byte) (map[string]string, error) {
 		err = flatten(doc.Content[0], "", values)
 	}
 	if err != nil {
-		return nil, parse.ExplainYAML(b, err)
+		return nil, yamlfile.Explain(b, err)
 	}
-	if line := parse.SecondYAMLDocument(b); line > 0 {
-		return nil, fmt.Errorf("line %d: settings after a line --- would be ignored: delete that line", line)
+	if err := yamlfile.CheckOneDocument(b); err != nil {
+		return nil, err
 	}
 	if len(values) == 0 {
 		return nil, fmt.Errorf("the file contains no settings")

@@ -59,7 +59,7 @@ func TestCopiedSettings(t *testing.T) {
 		"replace_after:\u00a07m\n":                      "line 1 has a no-break space (U+00A0)",
 		"max_hints: 1\r\n\u200breplace_after: 7m\r\n":   "line 2 has an invisible character (U+200B)",
 		"```yaml\nreplace_after: 7m\n```\n":             "line 1 begins with ```",
-		"replace_after: 7m\n---\nmax_hints: 1\n":        "line 3: settings after a line --- would be ignored",
+		"replace_after: 7m\n---\nmax_hints: 1\n":        "line 3: settings after a line --- are not read",
 		"\u201creplace_after\u201d: 7m\nmax_hints: 1\n": "line 1 has a typographic quote (U+201C)",
 	} {
 		if _, err := parseSettings([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {

@@ -3,6 +3,8 @@
 // forms.
 package parse
 
+import "github.com/agnivade/levenshtein"
+
 // closeBy is the greatest distance between a word and the name that is suggested for it.
 const closeBy = 2
 
@@ -10,30 +12,9 @@ const closeBy = 2
 func Nearest(word string, names []string) string {
 	nearest, least := "", closeBy+1
 	for _, name := range names {
-		if d := Distance(word, name); d < least {
+		if d := levenshtein.ComputeDistance(word, name); d < least {
 			nearest, least = name, d
 		}
 	}
 	return nearest
-}
-
-// Distance returns how many bytes must be inserted, deleted or replaced to turn a into b
-// (Levenshtein).
-func Distance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			replaced := diagonal
-			if a[i] != b[j] {
-				replaced++
-			}
-			diagonal, row[j+1] = row[j+1], min(replaced, row[j]+1, row[j+1]+1)
-		}
-	}
-	return row[len(b)]
 }

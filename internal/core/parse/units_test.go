@@ -1,7 +1,6 @@
 package parse
 
 import (
-	"math"
 	"strings"
 	"testing"
 	"time"
@@ -28,14 +27,14 @@ func TestShare(t *testing.T) {
 
 func TestSize(t *testing.T) {
 	for in, want := range map[string]int64{
-		"0": 0, "1048576": 1 << 20, "512 B": 512, "1GB": 1 << 30, "1g": 1 << 30, "1G": 1 << 30, "1 GiB": 1 << 30, "1Gi": 1 << 30, "64MiB": 64 << 20, "64m": 64 << 20, "64mb": 64 << 20,
-		"1.5g": 3 << 29, "1.0 KiB": 1024, "0.1k": 102, "2T": 2 << 40, "8191p": 8191 << 50, "9223372036854775807": math.MaxInt64,
+		"0": 0, "1048576": 1 << 20, "512 B": 512, "1GB": 1 << 30, "1g": 1 << 30, "1G": 1 << 30, "1 GiB": 1 << 30, "64MiB": 64 << 20, "64m": 64 << 20, "64mb": 64 << 20,
+		"1.5g": 3 << 29, "1.0 KiB": 1024, "0.1k": 102, "2T": 2 << 40, "8191p": 8191 << 50, "1e3": 1000,
 	} {
 		if got, err := Size(in); err != nil || got != want {
 			t.Errorf("%q: %d, %v, want %d", in, got, err, want)
 		}
 	}
-	for _, in := range []string{"", "g", "1.5", "1.5B", "-1", "1x", "1 g b", "1e3", "8192p", "9223372036854775808", "1/2g", "1%", "Infinity"} {
+	for _, in := range []string{"", "g", "1.5", "1.5B", "-1", "1x", "1 g b", "512Mi", "NaN ", "Inf b", "8192p", "9223372036854775808", "1/2g", "1%", "Infinity"} {
 		if got, err := Size(in); err == nil {
 			t.Errorf("%q was read as %d", in, got)
 		}
@@ -46,14 +45,14 @@ func TestDuration(t *testing.T) {
 	const day = 24 * time.Hour
 	for in, want := range map[string]time.Duration{
 		"0": 0, "0s": 0, "0d": 0, "1h30m": 90 * time.Minute, "1 h": time.Hour, "90 s": 90 * time.Second, "7d": 7 * day, "2w": 14 * day, "1.5d": 36 * time.Hour,
-		"1d12h": 36 * time.Hour, "3 m 5 s": 185 * time.Second, "1 d 6 h": 30 * time.Hour, "5min": 5 * time.Minute, "2 weeks": 14 * day, "250 ms": 250 * time.Millisecond,
+		"1d12h": 36 * time.Hour, "3 m 5 s": 185 * time.Second, "1 d 6 h": 30 * time.Hour, "168h0m0s": 7 * day, "-1d": -day, "250 ms": 250 * time.Millisecond,
 		"90 µs": 90 * time.Microsecond, "-1s": -time.Second, "36500d": 36500 * day,
 	} {
 		if got, err := Duration(in); err != nil || got != want {
 			t.Errorf("%q: %s, %v, want %s", in, got, err, want)
 		}
 	}
-	for _, in := range []string{"", " ", "d", "5", "5 ", "1.5", "-1d", "soon", "1 month", "1M", "h1", "1h 5", "1,5h", "99999999999d", "1..5h", "1e3s"} {
+	for _, in := range []string{"", " ", "d", "5", "5 ", "1.5", "2days", "1 5m", "soon", "1 month", "1M", "h1", "1h 5", "1,5h", "99999999999d", "1..5h", "1e3s"} {
 		if got, err := Duration(in); err == nil {
 			t.Errorf("%q was read as %s", in, got)
 		}

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/agnivade/levenshtein"
+
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 )
 
@@ -240,14 +242,15 @@ func settingKey(name string) *Setting {
 // unknownSetting returns an error that suggests settings with a similar name.
 func unknownSetting(name string) error {
 	group, _, _ := strings.Cut(name, ".")
+	distance := levenshtein.ComputeDistance
 	var like []string
 	for _, k := range settingKeys {
 		last := k.Name[strings.LastIndexByte(k.Name, '.')+1:]
-		if parse.Distance(k.Name, name) <= 2+len(name)/6 || parse.Distance(last, name) <= 2 || strings.HasPrefix(k.Name, group+".") {
+		if distance(k.Name, name) <= 2+len(name)/6 || distance(last, name) <= 2 || strings.HasPrefix(k.Name, group+".") {
 			like = append(like, k.Name)
 		}
 	}
-	slices.SortStableFunc(like, func(a, b string) int { return cmp.Compare(parse.Distance(a, name), parse.Distance(b, name)) })
+	slices.SortStableFunc(like, func(a, b string) int { return cmp.Compare(distance(a, name), distance(b, name)) })
 	if len(like) == 0 {
 		return fmt.Errorf("there is no setting %q: list them with kvctl config show", name)
 	}

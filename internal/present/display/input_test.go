@@ -11,7 +11,7 @@ func TestParseDuration(t *testing.T) {
 			t.Errorf("%s: %s, %v", in, got, err)
 		}
 	}
-	for _, in := range []string{"", "5", "-1d", "d", "1us", "99999999d", "1e9h"} {
+	for _, in := range []string{"", "5", "2days", "d", "1us", "99999999d", "1e9h"} {
 		if got, err := ParseDuration(in); err == nil {
 			t.Errorf("%q was read as %s", in, got)
 		}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/rivo/uniseg"
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
@@ -102,7 +103,7 @@ func RateText(perSecond float64) string {
 }
 
 // CountText writes a number with commas between the thousands.
-func CountText[T int | int64 | uint64](n T) string { return parse.CountText(n) }
+func CountText[T int | int64 | uint64](n T) string { return humanize.Comma(int64(n)) }
 
 // Plural writes a number with its noun.
 func Plural[T int | int64 | uint64](n T, noun string) string { return parse.Plural(n, noun) }

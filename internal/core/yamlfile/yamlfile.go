@@ -1,15 +1,22 @@
-package parse
+// Package yamlfile finds the mistakes in YAML files that the parser does not name. It is separate from parse, so that the client
+// library does not depend on a YAML parser.
+package yamlfile
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
 )
 
-// ExplainYAML returns the error of a YAML file with its probable cause in front, if the file has a character that comes from
+// Explain returns the error of a YAML file with its probable cause in front, if the file has a character that comes from
 // copying or from an editor: parsers say neither which character they met, nor always in which line. Otherwise it returns err.
-func ExplainYAML(file []byte, err error) error {
+func Explain(file []byte, err error) error {
 	if !utf8.Valid(file) {
 		return err
 	}
@@ -58,20 +65,19 @@ func strayIn(line string) string {
 
 func isOddSpace(r rune) bool { return r != ' ' && unicode.Is(unicode.Zs, r) }
 
-// SecondYAMLDocument returns the first line with content of a second document in a file, or 0. Parsers read only the first
-// document, without a word about the others.
-func SecondYAMLDocument(file []byte) int {
-	begun, ended := false, false
-	for i, line := range strings.Split(strings.TrimPrefix(string(file), "\ufeff"), "\n") {
-		switch words := strings.Fields(line); {
-		case len(words) == 0, strings.HasPrefix(words[0], "#"), line[0] == '%':
-		case strings.HasPrefix(line, "---") && words[0] == "---":
-			begun, ended = true, begun
-		case ended:
-			return i + 1
-		default:
-			begun = true
+// CheckOneDocument returns an error if a file has content after its first document, which parsers ignore.
+func CheckOneDocument(file []byte) error {
+	dec := yaml.NewDecoder(bytes.NewReader(file))
+	for n := 1; ; n++ {
+		var doc yaml.Node
+		err := dec.Decode(&doc)
+		switch {
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil:
+			return fmt.Errorf("text after a line --- is not read: delete that line, or the text (%w)", err)
+		case n > 1 && doc.Content[0].Tag != "!!null":
+			return fmt.Errorf("line %d: settings after a line --- are not read: delete that line", doc.Content[0].Line)
 		}
 	}
-	return 0
 }
