@@ -11,7 +11,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
+	"github.com/google/renameio/v2"
 )
 
 // directory is a target on a file system. Several users may write to it: for example the one of the nodes by the schedule, and
@@ -43,7 +43,18 @@ func (d directory) put(path string, content []byte) error {
 	if err := d.makeDirectories(parent, info); err != nil {
 		return err
 	}
-	if err := atomicfile.WriteAs(path, content, func(f *os.File) error { return share(f, info, 0o666) }); err != nil {
+	pending, err := renameio.TempFile(parent, path)
+	if err != nil {
+		return err
+	}
+	defer pending.Cleanup()
+	if _, err := pending.Write(content); err != nil {
+		return err
+	}
+	if err := share(pending.File, info, 0o666); err != nil {
+		return err
+	}
+	if err := pending.CloseAtomicallyReplace(); err != nil {
 		return err
 	}
 	f, err := os.Open(parent)

@@ -3,15 +3,16 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"iter"
 	"slices"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/sys/retry"
 )
 
 // Records are restored in batches, several at a time. Those of a batch that belong to one vnode share a write.
@@ -61,7 +62,7 @@ func Restore(ctx context.Context, c Store, records iter.Seq2[Record, error], int
 			stored := make(chan error, 1)
 			sent = append(sent, sentBatch{firstStep, stored})
 			jobs.Go(func() error {
-				err := retry.On(ctx, func() error { return c.Restore(ctx, b.records, client.Namespace(into)) }, client.ErrTimeout, client.ErrOutcomeUnknown)
+				err := storeBatch(ctx, c, into, b.records)
 				if stored <- err; err != nil {
 					return err
 				}
@@ -125,4 +126,17 @@ func divide(records []Record, order *topology.LoadOrder) (all []*restoreBatch) {
 	}
 	slices.SortStableFunc(all, func(a, b *restoreBatch) int { return cmp.Compare(a.turn, b.turn) })
 	return all
+}
+
+// storeBatch stores records, and repeats the request after a timeout, so that one slow moment does not end a long restore.
+func storeBatch(ctx context.Context, c Store, into string, records []client.Record) error {
+	pauses := &backoff.ExponentialBackOff{InitialInterval: time.Second, Multiplier: 2, MaxInterval: time.Minute}
+	_, err := backoff.Retry(ctx, func() (any, error) {
+		err := c.Restore(ctx, records, client.Namespace(into))
+		if errors.Is(err, client.ErrTimeout) || errors.Is(err, client.ErrOutcomeUnknown) {
+			return nil, err
+		}
+		return nil, backoff.Permanent(err)
+	}, backoff.WithBackOff(pauses), backoff.WithMaxTries(5))
+	return err
 }

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -21,7 +22,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/sys/retry"
 )
 
 // Limits of an import. The rows that were read and are not stored yet have at most importBytes; a single larger
@@ -343,13 +343,16 @@ func (im *importer) store(ctx context.Context, batch []item) error {
 }
 
 // persist sends a batch until its outcome is known.
-func (im *importer) persist(ctx context.Context, batch []item) (results []client.Result, _ error) {
+func (im *importer) persist(ctx context.Context, batch []item) ([]client.Result, error) {
 	attempts := &client.Attempts{}
-	err := retry.On(ctx, func() (err error) {
-		results, err = im.send(ctx, batch, attempts)
-		return err
-	}, client.ErrTimeout, client.ErrOutcomeUnknown)
-	return results, err
+	pauses := &backoff.ExponentialBackOff{InitialInterval: time.Second, Multiplier: 2, MaxInterval: time.Minute}
+	return backoff.Retry(ctx, func() ([]client.Result, error) {
+		results, err := im.send(ctx, batch, attempts)
+		if errors.Is(err, client.ErrTimeout) || errors.Is(err, client.ErrOutcomeUnknown) {
+			return results, err
+		}
+		return results, backoff.Permanent(err)
+	}, backoff.WithBackOff(pauses), backoff.WithMaxTries(5))
 }
 
 // probe writes a row without counting it, and returns an error that is not the fault of the row.

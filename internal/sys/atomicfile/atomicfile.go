@@ -2,32 +2,25 @@
 package atomicfile
 
 import (
-	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
+
+	"github.com/google/renameio/v2"
 )
 
 // Write replaces the content of a file, or creates it. A reader, or a crash, sees the old content or the new one.
+//
+// The file gets exactly the given mode. renameio.WriteFile would keep the mode of an existing file, so that a new private key
+// could be readable by everyone.
 func Write(path string, content []byte, mode fs.FileMode) error {
-	return WriteAs(path, content, func(f *os.File) error { return f.Chmod(mode) })
-}
-
-// WriteAs is Write with a function that sets the mode and the owner of the file before it has its name.
-func WriteAs(path string, content []byte, prepare func(*os.File) error) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(mode))
 	if err != nil {
 		return fmt.Errorf("cannot write %s: %w", path, err)
 	}
-	defer os.Remove(f.Name()) // fails once it has been renamed
-	_, err = f.Write(content)
-	err = errors.Join(err, prepare(f), f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
+	defer f.Cleanup()
+	if _, err := f.Write(content); err != nil {
 		return fmt.Errorf("cannot write %s: %w", path, err)
 	}
-	return nil
+	return f.CloseAtomicallyReplace()
 }
