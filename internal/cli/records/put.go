@@ -27,9 +27,9 @@ func Put(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Aliases: []string{"set"},
 		Short:   "Store a value under a key",
 		Long: `Stores a value under a key. VALUE is the text to store; - stands for the content of stdin, and @FILE
-for the content of a file, if that file exists. Without VALUE, stdin is read as well, unless it is a
-terminal. A script that stores unknown texts should use --value, or put them after --: there, - and
-@ have no special meaning.
+for the content of a file, which must exist. Without VALUE, stdin is read as well, unless it is a
+terminal. To store a text that begins with @, or unknown texts in a script, use --value, or put the
+text after --: there, - and @ have no special meaning.
 
 A key has 1 B to 4 KiB, a value from 0 B up to the limit of the cluster (see kvctl config show). The
 output shows the version that was written, and how many of the key's N replicas had it when the

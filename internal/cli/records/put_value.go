@@ -21,9 +21,7 @@ type valueFlags struct{ file, text string }
 
 // value returns the value to put.
 //
-// Earlier versions stored a VALUE of - or @FILE as a text. This is still so where it can mean nothing else: - on a
-// terminal, and @NAME if there is no such file. A line on stderr then says what was stored, because the user may
-// have meant a file.
+// A VALUE of - is a text where it cannot mean stdin, as on a terminal. A line on stderr then says what was stored.
 func (f *valueFlags) value(term *terminal.Terminal, cmd *cobra.Command, args []string) ([]byte, error) {
 	fromFile, asText := cmd.Flags().Changed("file"), cmd.Flags().Changed("value")
 	switch {
@@ -55,11 +53,12 @@ func (f *valueFlags) value(term *terminal.Terminal, cmd *cobra.Command, args []s
 	case text == "-":
 		term.Warn("the text - is stored, because stdin is a terminal; --value - stores it without this message")
 	case isPath && path != "":
-		if info, err := os.Stat(path); err == nil && !info.IsDir() {
-			return readValue(path, "VALUE")
+		info, err := os.Stat(path)
+		if err != nil || info.IsDir() {
+			return nil, terminal.Usagef("cannot find the file %s: correct its name after @, or store the text itself with --value %s",
+				parse.Quote(path), parse.ShellWord(text))
 		}
-		term.Warn("the text %s is stored, because there is no file %s; --value stores it without this message",
-			parse.Quote(text), parse.Quote(path))
+		return readValue(path, "VALUE")
 	}
 	return []byte(text), nil
 }
