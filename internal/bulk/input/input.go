@@ -141,11 +141,14 @@ type Text struct {
 	Encoding string
 }
 
-// Decode returns the content of a file in UTF-8. If the name of its encoding is empty, the encoding is detected
-// from the beginning.
+var byteOrderMarks = map[string]string{"\xff\xfe": "utf-16le", "\xfe\xff": "utf-16be"}
+
+// Decode returns the content of a file in UTF-8. If the name of its encoding is empty, the file is in UTF-8, or begins with the byte
+// order mark of UTF-16.
 func Decode(in *bufio.Reader, name string) (Text, error) {
 	if name == "" {
-		name = encodingOf(in)
+		mark, _ := in.Peek(2)
+		name = byteOrderMarks[string(mark)]
 	}
 	switch strings.ToLower(name) {
 	case "", "utf-8", "utf8":
@@ -214,34 +217,17 @@ func find(name string) (encoding.Encoding, error) {
 	return e, nil
 }
 
-// encodingOf detects UTF-16, by its byte order mark or by the zeros of Latin letters.
-func encodingOf(in *bufio.Reader) string {
-	head, _ := in.Peek(2)
-	switch string(head) {
-	case "\xff\xfe":
-		return "utf-16le"
-	case "\xfe\xff":
-		return "utf-16be"
+// RefuseNUL returns an error if the first line of a text contains a NUL byte. UTF-16 without a byte order mark does, and is often
+// valid UTF-8 as well, so that it would be stored with a NUL after each letter.
+func RefuseNUL(text Text) error {
+	_, _ = text.Peek(1)
+	head, _ := text.Peek(text.Buffered())
+	line, rest, _ := bytes.Cut(head, []byte{'\n'})
+	if bytes.IndexByte(line, 0) < 0 && !bytes.HasPrefix(rest, []byte{0}) { // a line of UTF-16LE ends with \n and NUL
+		return nil
 	}
-	if head, _ = in.Peek(6); bytes.IndexByte(head, 0) < 0 {
-		return ""
-	}
-	head, _ = in.Peek(64)
-	zeros := [2]int{}
-	for i, b := range head {
-		if b == 0 {
-			zeros[i%2]++
-		}
-	}
-	half := len(head) / 2
-	switch {
-	case half < 4:
-	case zeros[1]*10 > half*6 && zeros[0]*10 < half:
-		return "utf-16le"
-	case zeros[0]*10 > half*6 && zeros[1]*10 < half:
-		return "utf-16be"
-	}
-	return ""
+	return errors.New("line 1 contains a NUL byte: if the file is in UTF-16 without a byte order mark, use --encoding utf-16le or utf-16be; " +
+		"--encoding bytes stores the bytes unchanged")
 }
 
 // Check reads a text to its end, and returns an error if it is not UTF-8. If it also contains control characters, it is

@@ -80,7 +80,7 @@ func TestDecode(t *testing.T) {
 		"with a byte order mark":      {[]byte("\ufeff" + words), ""},
 		"UTF-16 as Excel writes it":   {encode(unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder()), ""},
 		"UTF-16, greatest byte first": {encode(unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewEncoder()), ""},
-		"UTF-16 without a mark":       {encode(unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM).NewEncoder()), ""},
+		"UTF-16 without a mark":       {encode(unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM).NewEncoder()), "utf-16le"},
 		"a code page":                 {encode(charmap.Windows1250.NewEncoder()), "Windows-1250"},
 	} {
 		if got, _ := read(t, c.file, c.encoding); got != words {
@@ -134,6 +134,8 @@ func TestRefuse(t *testing.T) {
 		"%PDF-1.7\n":                             "a PDF",
 		"\n<!DOCTYPE html><title>Log in</title>": "a web page",
 		"<?xml version=\"1.0\"?>":                "XML",
+		"report,%PDF-1.7\n":                      "",
+		"<b>,bold\n":                             "",
 		"BMW,1\n":                                "",
 		words:                                    "",
 		strings.Repeat("x", 257) + "ustar\x0000 and on": "a tar archive",

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 )
 
 // Origin is another database that wrote a file of JSON.
@@ -212,11 +211,9 @@ func (r *Foreign) record() (Row, error) {
 	}
 	r.rows++
 	out := Row{Line: r.in.lineAt(r.dec.InputOffset() - int64(len(raw)))}
-	switch {
-	case !utf8.Valid(raw):
-		out.Err = errNotUTF8
-	case hasLoneSurrogate(raw):
-		out.Err = errHalfPair
+	switch err := checkJSON(raw); {
+	case err != nil:
+		out.Err = err
 	case r.origin == DynamoDB:
 		out.Record, out.Err = r.item(raw)
 	case r.origin == Etcd:

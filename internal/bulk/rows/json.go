@@ -7,10 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode/utf8"
 
+	jsonv2 "github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 	"github.com/tidwall/gjson"
 )
 
@@ -32,11 +33,8 @@ type Fields struct {
 // record reads a JSON object. It is stricter than encoding/json, which ignores the case of names, uses the last of
 // several equal names, and replaces what is not Unicode.
 func (f Fields) record(object []byte) (Record, error) {
-	if !utf8.Valid(object) {
-		return Record{}, errNotUTF8
-	}
-	if hasLoneSurrogate(object) {
-		return Record{}, errHalfPair
+	if err := checkJSON(object); err != nil {
+		return Record{}, err
 	}
 	fields, err := readObject(object)
 	if err != nil {
@@ -185,29 +183,30 @@ func pairsOf(object json.RawMessage) json.RawMessage {
 	return json.RawMessage("[" + strings.Join(pairs, ",") + "]")
 }
 
-// readObject reads an object with nothing after it.
-func readObject(row []byte) (map[string]json.RawMessage, error) {
-	var checked json.RawMessage
-	if err := json.Unmarshal(row, &checked); err != nil {
-		return nil, fmt.Errorf("malformed JSON: %w", err)
+// checkJSON returns an error unless a row is one JSON value whose strings are Unicode. Names may repeat, because an object
+// inside a value is stored as it is written.
+func checkJSON(row []byte) error {
+	if !utf8.Valid(row) {
+		return errNotUTF8
 	}
-	dec := json.NewDecoder(bytes.NewReader(row))
-	if t, _ := dec.Token(); t != json.Delim('{') {
+	if err := jsonv2.Unmarshal(row, new(jsontext.Value), jsontext.AllowDuplicateNames(true)); err != nil {
+		return fmt.Errorf("malformed JSON: %w", err)
+	}
+	return nil
+}
+
+// readObject returns the fields of an object. REQUIRES: the syntax of the row has been checked.
+func readObject(row []byte) (map[string]json.RawMessage, error) {
+	object := gjson.ParseBytes(row)
+	if !object.IsObject() {
 		return nil, errors.New("the row is not a JSON object")
 	}
 	fields := map[string]json.RawMessage{}
-	for dec.More() {
-		// There are no errors, because the syntax has been checked.
-		t, _ := dec.Token()
-		name, _ := t.(string)
-		if _, twice := fields[name]; twice {
-			return nil, fmt.Errorf("the object has %q twice", name)
+	for name, value := range object.ForEach {
+		if fields[name.Str] != nil {
+			return nil, fmt.Errorf("the object has %q twice", name.Str)
 		}
-		var raw json.RawMessage
-		if err := dec.Decode(&raw); err != nil {
-			return nil, fmt.Errorf("malformed JSON: %w", err)
-		}
-		fields[name] = raw
+		fields[name.Str] = json.RawMessage(value.Raw)
 	}
 	return fields, nil
 }
@@ -235,40 +234,6 @@ func half(fields map[string]json.RawMessage, name string) ([]byte, error) {
 		return nil, fmt.Errorf("%s_base64: %w", name, err)
 	}
 	return b, nil
-}
-
-// hasLoneSurrogate reports whether there is a \u escape of half a surrogate pair without the other half. encoding/json
-// replaces it without an error.
-func hasLoneSurrogate(row []byte) bool {
-	for i := 0; i < len(row); i++ {
-		if row[i] != '\\' {
-			continue
-		}
-		u, isU := unicodeEscape(row[i:])
-		switch {
-		case !isU:
-			i++ // an escaped backslash begins no escape
-		case u >= 0xd800 && u < 0xdc00:
-			low, ok := unicodeEscape(row[i+6:])
-			if !ok || low < 0xdc00 || low > 0xdfff {
-				return true
-			}
-			i += 11
-		case u >= 0xdc00 && u <= 0xdfff:
-			return true
-		default:
-			i += 5
-		}
-	}
-	return false
-}
-
-func unicodeEscape(b []byte) (u uint64, ok bool) {
-	if len(b) < 6 || b[0] != '\\' || b[1] != 'u' {
-		return 0, false
-	}
-	u, err := strconv.ParseUint(string(b[2:6]), 16, 16)
-	return u, err == nil
 }
 
 // AppendJSON appends a record as a JSON object.

@@ -69,7 +69,6 @@ type Source interface {
 var (
 	errEmptyKey  = errors.New("the key is empty")
 	errNotUTF8   = errors.New("not UTF-8: give the encoding of the file with --encoding; in JSON, key_base64 and value_base64 can contain any bytes")
-	errHalfPair  = errors.New("malformed JSON: half of a surrogate pair is missing")
 	errMalformed = errors.New("malformed row: after the closing quote of a cell, only a separator or the end of the row may follow")
 )
 

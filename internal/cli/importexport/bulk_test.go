@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/xuri/excelize/v2"
+	"golang.org/x/text/encoding/unicode"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
@@ -131,6 +132,47 @@ func testImportForPrograms(t *testing.T, f *clitest.Cluster) {
 	if got := clitest.Decode(t, line); got["code"] != "InvalidArgument" || got["details"].(map[string]any)["line"] != "2" {
 		t.Errorf("refused row: %v", got)
 	}
+}
+
+// A table gives the same records however it was saved, or stores nothing and names the flag that reads it.
+func TestImportAsSaved(t *testing.T) {
+	const clean = "key,value\nzoë,Łódź\nann,Rome\n"
+	inUTF16 := func(order unicode.Endianness, mark unicode.BOMPolicy) string {
+		text, err := unicode.UTF16(order, mark).NewEncoder().String(clean)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return text
+	}
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		for _, c := range []struct{ name, text, flag string }{
+			{"clean", clean, ""},
+			{"semicolons", strings.ReplaceAll(clean, ",", ";"), ""},
+			{"UTF-8 with a mark", "\ufeff" + clean, ""},
+			{"UTF-16LE with a mark", inUTF16(unicode.LittleEndian, unicode.UseBOM), ""},
+			{"UTF-16BE with a mark", inUTF16(unicode.BigEndian, unicode.UseBOM), ""},
+			{"blank rows", strings.ReplaceAll(clean, "\n", "\n\n,\n"), ""},
+			{"a title", "Customers\n" + clean, "--skip-lines 1"},
+			{"UTF-16LE without a mark", inUTF16(unicode.LittleEndian, unicode.IgnoreBOM), "--encoding utf-16le"},
+			{"UTF-16BE without a mark", inUTF16(unicode.BigEndian, unicode.IgnoreBOM), "--encoding utf-16be"},
+		} {
+			exported := func() string { return f.Run("export", "--format", "jsonl").Want(t, 0).Stdout }
+			args, flag := []string{"import", clitest.File(t, c.text)}, strings.Fields(c.flag)
+			if len(flag) > 0 {
+				f.Run(args...).Want(t, 2, flag...)
+				if got := exported(); got != "" {
+					t.Errorf("%s: the refused import stored %s", c.name, got)
+				}
+			}
+			f.Run(append(args, flag...)...).Want(t, 0, "2 keys stored")
+			for key, want := range map[string]string{"zoë": "Łódź", "ann": "Rome"} {
+				if got := f.Run("get", key).Want(t, 0).Stdout; got != want {
+					t.Errorf("%s: %s is %q, want %q", c.name, key, got, want)
+				}
+				f.Run("del", key).Want(t, 0)
+			}
+		}
+	})
 }
 
 // Files as people write them are imported without a flag, or the import says what it has not understood.

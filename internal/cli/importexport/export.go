@@ -242,8 +242,8 @@ type rowsFile struct {
 	w     *bufio.Writer
 	row   []byte
 	flags *exportFlags
-	// expiring counts records that expire although the rows do not say so, notText those that are not UTF-8, which
-	// kvctl import only accepts with a flag.
+	// expiring counts records that expire although the rows do not say so, notText those that are not UTF-8 or contain NUL,
+	// which kvctl import only accepts with a flag.
 	// lasting counts records that never expire, against the default of their namespace, if the rows do not say that either.
 	expiring, notText, lasting int64
 }
@@ -273,7 +273,7 @@ func (r *rowsFile) write(rec rows.Record) (err error) {
 			r.expiring++
 		}
 	}
-	if r.table.Format != rows.JSONL && !utf8.Valid(r.row) {
+	if r.table.Format != rows.JSONL && (!utf8.Valid(r.row) || slices.Contains(r.row, 0)) {
 		r.notText++
 	}
 	r.w.Write(r.row)
@@ -318,7 +318,7 @@ func (r *rowsFile) remark() string {
 			"import this file with --quotes off, or export as csv or jsonl")
 	}
 	if r.notText > 0 {
-		remarks = append(remarks, display.Plural(r.notText, "record")+" not UTF-8: "+
+		remarks = append(remarks, display.Plural(r.notText, "record")+" not UTF-8 or with NUL bytes: "+
 			"import this file with --encoding bytes, or export as jsonl or parquet")
 	}
 	return strings.Join(remarks, "; ")

@@ -193,6 +193,11 @@ func (in *rowsInput) open(stdin io.Reader, file string, f *importFlags) error {
 	if err := f.fit(kind); err != nil {
 		return err
 	}
+	if f.encoding == "" && kind != kindRedis {
+		if err := input.RefuseNUL(text); err != nil {
+			return rows.Ambiguous("%s", err)
+		}
+	}
 	if text.Encoding != input.Bytes {
 		isText, err := checkText(regular, text.Reader, f.encoding)
 		if err != nil {
