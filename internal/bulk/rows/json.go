@@ -189,10 +189,11 @@ func checkJSON(row []byte) error {
 	if !utf8.Valid(row) {
 		return errNotUTF8
 	}
-	if err := jsonv2.Unmarshal(row, new(jsontext.Value), jsontext.AllowDuplicateNames(true)); err != nil {
-		return fmt.Errorf("malformed JSON: %w", err)
+	err := jsonv2.Unmarshal(row, new(jsontext.Value), jsontext.AllowDuplicateNames(true))
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		return fmt.Errorf("malformed JSON: %w, at byte %d of the row", syntax.Err, syntax.ByteOffset+1)
 	}
-	return nil
+	return err
 }
 
 // readObject returns the fields of an object. REQUIRES: the syntax of the row has been checked.

@@ -158,6 +158,10 @@ func (s Style) FindNumbers(a Asked, c Columns, maxRowBytes int) (*Numbers, error
 			other = f.notComma
 		}
 		n.In = append(n.In, f.filled && other.line == 0)
+		// In a column with 12,5 and then 1 234,75, the second cell is the cause: without it, the comma would have been detected.
+		if decimal == '.' && f.notComma.line > other.line && !isFigure([]byte(f.notComma.text), '.') {
+			other = f.notComma
+		}
 		if other.line > 0 && 2*f.numeric >= f.sampled {
 			n.Notes = append(n.Notes, fmt.Sprintf("column %s stays text, because line %d has %q: only numbers such as -12%c5 are converted, "+
 				"without an exponent, a unit or a zero in front, and with up to %d digits before the decimals", c.Names[i], other.line, other.text, decimal, maxDigits))

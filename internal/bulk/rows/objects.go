@@ -23,6 +23,9 @@ func OpenObjects(in *bufio.Reader, f Fields, maxBytes int, live bool) (Source, e
 	if bytes.HasPrefix(start, fence) {
 		return nil, Ambiguous(fenced)
 	}
+	if bytes.HasPrefix(start, []byte("//")) || bytes.HasPrefix(start, []byte("/*")) {
+		return nil, Ambiguous("the file begins with a comment, which JSON does not allow: delete the comment")
+	}
 	first, _, _ := bytes.Cut(start, []byte{'\n'})
 	var object json.RawMessage
 	err = json.NewDecoder(bytes.NewReader(bytes.TrimPrefix(start, []byte{'['}))).Decode(&object)

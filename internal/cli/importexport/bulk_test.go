@@ -189,6 +189,9 @@ func TestImportAsTyped(t *testing.T) {
 		}
 		f.Run("import", clitest.File(t, "Flags,\nkey,value\na,b\n")).Want(t, 2, "--skip-lines 1")
 		f.Run("get", "key").Want(t, 3)
+		f.Run("import", clitest.File(t, "// exported today\n[\n{\"key\": \"a\", \"value\": 1}\n]\n"), "--format", "json").Want(t, 2, "begins with a comment")
+		f.Run("import", clitest.File(t, `{"key": "a", "value": {"x": 1, "x": 2}}`), "--format", "json").Want(t, 0, "1 key stored")
+		f.Run("import", clitest.File(t, "id;price\na;12,5\nb;1 234,75\n"), "--header", "--value-as", "json-numbers").Want(t, 0, `line 3 has "1 234,75"`)
 		f.Run("import", clitest.File(t, "key,value\na,b\n"), "--header=false").Want(t, 0, "2 keys stored")
 		f.Run("import", clitest.File(t, "key,value\n")).Want(t, 0, "0 keys stored", "the input has no rows")
 		f.Run("import", clitest.File(t, "key\tvalue")).Want(t, 0, "0 keys stored", "the input has no rows")
