@@ -11,15 +11,14 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 func namespaceNames(t *topology.Topology) []string {
-	return display.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
+	return topology.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
 }
 
 func nodeNames(t *topology.Topology) []string {
-	return display.Convert(t.Nodes, func(n topology.Node) string {
+	return topology.Convert(t.Nodes, func(n topology.Node) string {
 		return cobra.CompletionWithDesc(n.Name, n.Role.String()+", zone "+n.Zone)
 	})
 }
@@ -33,7 +32,7 @@ func processNames(t *topology.Topology) []string {
 }
 
 func settingNames(*cobra.Command) []string {
-	return display.Convert(topology.SettingKeys(), func(k topology.Setting) string { return cobra.CompletionWithDesc(k.Name, k.Help) })
+	return topology.Convert(topology.SettingKeys(), func(k topology.Setting) string { return cobra.CompletionWithDesc(k.Name, k.Help) })
 }
 
 // flagCompletions are the values of flags, by the type of the flag or by its name.

@@ -148,7 +148,7 @@ type topView struct {
 
 func newTopView(now, before *topSample, keys int) *topView {
 	v := &topView{nodes: display.NewTable("NODE", "STATE", ">CPU", ">MEMORY", ">IN FLIGHT", ">GETS/S", ">P50", ">P99", ">PUTS/S", ">P50", ">P99", ">SCANS/S")}
-	reports := display.Convert(now.nodes, func(n connect.Answered[topAnswer]) *adminv1.GetHotKeysResponse { return n.Answer.hot })
+	reports := topology.Convert(now.nodes, func(n connect.Answered[topAnswer]) *adminv1.GetHotKeysResponse { return n.Answer.hot })
 	var use []*adminv1.NamespaceUse
 	for _, n := range now.nodes {
 		use = append(use, n.Answer.use.GetNamespaces()...)
@@ -160,7 +160,7 @@ func newTopView(now, before *topSample, keys int) *topView {
 	for _, n := range before.nodes {
 		earlier[n.Incarnation] = n.Answer.status
 	}
-	nodes := display.Convert(now.nodes, func(n connect.Answered[topAnswer]) display.Object { return v.add(n, earlier[n.Incarnation]) })
+	nodes := topology.Convert(now.nodes, func(n connect.Answered[topAnswer]) display.Object { return v.add(n, earlier[n.Incarnation]) })
 	v.doc = display.Object{"per_second", display.Number(v.perSecond), "nodes", nodes, "namespaces", namespaces, "hot_keys", hotKeys}
 	return v
 }

@@ -87,7 +87,7 @@ func (ls *lanes) addRecords(records []record) {
 
 // acknowledged returns when the slots of a vnode had a write, earliest first. A slot that moves has it when both of its nodes have.
 func (ls *lanes) acknowledged(t *topology.Topology, ns *topology.Namespace, vnode uint32) (times []time.Duration) {
-	ends := display.Convert(ls.Lanes, func(l *lane) time.Duration { return l.ended })
+	ends := topology.Convert(ls.Lanes, func(l *lane) time.Duration { return l.ended })
 	slices.Sort(ends)
 	for _, slot := range t.Slots(vnode, ns.N) {
 		if i := slices.IndexFunc(ends, func(at time.Duration) bool {

@@ -111,7 +111,7 @@ func (d *namespacesData) addUsage(l *pageView, t *topology.Topology, seen []*top
 			len(u.silent), display.Plural(u.nodes, "node"), strings.Join(few(u.silent), ", ")))
 	}
 	d.Use, _ = view.BusiestNamespaces(t, u.requests, 10)
-	hot := display.Convert(u.hotKeys, func(r *adminv1.GetHotKeysResponse) *adminv1.GetHotKeysResponse {
+	hot := topology.Convert(u.hotKeys, func(r *adminv1.GetHotKeysResponse) *adminv1.GetHotKeysResponse {
 		r = proto.CloneOf(r) // all viewers share it
 		for _, k := range slices.Concat(r.GetKeys(), r.GetPartitions()) {
 			if !l.mayRead(t, k.GetNamespaceId()) {

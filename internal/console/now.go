@@ -89,7 +89,7 @@ func drawNow(l *pageView) (any, error) {
 		d.addSlow(l, s.Topology)
 	}
 	d.addNodes(l, s)
-	d.Orchestrators = display.Convert(s.Orchestrators, func(o *adminv1.ObservedOrchestrator) mark {
+	d.Orchestrators = topology.Convert(s.Orchestrators, func(o *adminv1.ObservedOrchestrator) mark {
 		if !o.GetReachable() {
 			return mark{o.GetName(), view.HealthUnavailable, "does not answer"}
 		}
@@ -104,7 +104,7 @@ func (d *nowData) addSlow(l *pageView, t *topology.Topology) {
 	if len(requests) == 0 {
 		return
 	}
-	d.Slow = new(view.ReportSlow(t, display.Convert(requests, func(r view.SlowRequest) view.SlowRequest {
+	d.Slow = new(view.ReportSlow(t, topology.Convert(requests, func(r view.SlowRequest) view.SlowRequest {
 		r.SlowRequest = proto.CloneOf(r.SlowRequest) // all viewers share it
 		if l.cfg.NoKeys != "" {
 			r.Key, r.User, r.Address = nil, "", ""
@@ -202,7 +202,7 @@ func (d *nowData) addNodes(l *pageView, s *state) {
 	if err == nil {
 		d.Span = load.spanText()
 	}
-	paths, oldest := load.sparklines(display.Convert(nodes, func(n *view.Node) uint64 { return n.Incarnation })), time.Duration(0)
+	paths, oldest := load.sparklines(topology.Convert(nodes, func(n *view.Node) uint64 { return n.Incarnation })), time.Duration(0)
 	for i, n := range nodes {
 		row, st := nodeRow{mark: markOf(n), Zone: n.Zone, Path: paths[i]}, n.Status
 		if row.Figures = st != nil && n.Down() == ""; row.Figures {

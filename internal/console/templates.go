@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -38,7 +39,7 @@ func tableOf(t *display.Table) (out struct {
 		}
 		return row
 	}
-	out.Titles, out.Rows = cells(titles), display.Convert(t.Rows, cells)
+	out.Titles, out.Rows = cells(titles), topology.Convert(t.Rows, cells)
 	return out
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -99,7 +100,7 @@ func RoleLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 			for _, r := range v.GetRoles() {
 				t.Add(r.GetName(), grantsText(v.grants(r.GetGrants())), len(v.usersWith(r.GetName())))
 			}
-			return term.PrintList(display.Convert(v.GetRoles(), v.roleDoc), t, "there are no roles yet: add one with kvctl role add")
+			return term.PrintList(topology.Convert(v.GetRoles(), v.roleDoc), t, "there are no roles yet: add one with kvctl role add")
 		},
 	}
 }

@@ -139,7 +139,7 @@ func (v *accessView) userDoc(u *topologyv1.User) display.Object {
 	return display.Object{
 		"name", u.GetName(), "roles", u.GetRoles(),
 		"grants", v.grants(u.GetGrants()), // without those of the roles
-		"tokens", display.Convert(u.GetTokens(), func(t *topologyv1.Token) display.Object {
+		"tokens", topology.Convert(u.GetTokens(), func(t *topologyv1.Token) display.Object {
 			return display.Object{"id", t.GetId(), "created_at", display.TimeDoc(t.GetCreatedMs()), "expires_at", display.OptionalTime(t.GetExpiresMs())}
 		}),
 		"password", u.GetPasswordHash() != "",
@@ -160,7 +160,7 @@ func UserLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 				roles, rights := cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), grantsText(v.grants(u.GetGrants()))
 				t.Add(u.GetName(), roles, rights, len(u.GetTokens()), display.YesNo(u.GetPasswordHash() != ""))
 			}
-			return term.PrintList(display.Convert(v.GetUsers(), v.userDoc), t, "there are no users yet: add one with kvctl user add")
+			return term.PrintList(topology.Convert(v.GetUsers(), v.userDoc), t, "there are no users yet: add one with kvctl user add")
 		},
 	}
 }

@@ -25,7 +25,7 @@ Everybody may ask this.`,
 			if err != nil {
 				return err
 			}
-			grants := display.Convert(resp.GetGrants(), func(g *adminv1.NamedGrant) grantDoc { return grantDocOf(g.GetNamespace(), g.GetRights()) })
+			grants := topology.Convert(resp.GetGrants(), func(g *adminv1.NamedGrant) grantDoc { return grantDocOf(g.GetNamespace(), g.GetRights()) })
 			access, explained := topology.AccessMode(resp.GetMode()).String(), ""
 			switch access {
 			case topology.AccessOff.String():

@@ -61,7 +61,7 @@ func grantDocOf(namespace string, rights []topologyv1.Right) grantDoc {
 }
 
 func (v *accessView) grants(all []*topologyv1.Grant) []grantDoc {
-	return display.Convert(all, func(g *topologyv1.Grant) grantDoc {
+	return topology.Convert(all, func(g *topologyv1.Grant) grantDoc {
 		return grantDocOf(cmp.Or(v.namespace(g.GetNamespace()), topology.AllNamespaces), g.GetRights())
 	})
 }
@@ -81,7 +81,7 @@ func grantsText(all []grantDoc) string {
 	if len(all) == 0 {
 		return "-"
 	}
-	return strings.Join(display.Convert(all, func(g grantDoc) string {
+	return strings.Join(topology.Convert(all, func(g grantDoc) string {
 		if slices.Equal(g.Rights, []string{topology.Operate.String()}) {
 			return g.Rights[0]
 		}

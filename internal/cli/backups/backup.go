@@ -11,7 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 const Help = `A backup has all records of some namespaces, with their versions and expiry, and the settings of the
@@ -104,9 +104,9 @@ func backupDocOf(m *backup.Manifest) backupDoc {
 // describeBackups returns documents of backups that say who has read them back.
 func describeBackups(ctx context.Context, r *backup.Repository, all ...*backup.Manifest) ([]backupDoc, error) {
 	readers, err := r.Readers(ctx)
-	docs := display.Convert(all, backupDocOf)
+	docs := topology.Convert(all, backupDocOf)
 	for i := range docs {
-		docs[i].ReadBackBy = display.Convert(readers[docs[i].ID], func(node string) string { return cmp.Or(node, "kvctl") })
+		docs[i].ReadBackBy = topology.Convert(readers[docs[i].ID], func(node string) string { return cmp.Or(node, "kvctl") })
 	}
 	return docs, err
 }

@@ -133,7 +133,7 @@ func runBackup(
 	bar := terminal.StartBackupProgress(term, "reading", total, nil)
 	source.Say = bar.Say
 	var p backup.Progress
-	what := strings.Join(display.Convert(namespaces, func(ns backup.Namespace) string { return ns.Name }), ", ")
+	what := strings.Join(topology.Convert(namespaces, func(ns backup.Namespace) string { return ns.Name }), ", ")
 	if len(namespaces) > 3 {
 		what = display.Plural(len(namespaces), "namespace")
 	}

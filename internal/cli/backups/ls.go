@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
@@ -40,7 +41,7 @@ command needs no cluster.`,
 			addWindows(docs, windows)
 			t := display.NewTable("BACKUP", "BEGAN", ">RECORDS", ">SIZE", ">SENT", "NAMESPACES")
 			for _, d := range docs {
-				names := display.Convert(d.Namespaces, func(n backupNamespaceDoc) string {
+				names := topology.Convert(d.Namespaces, func(n backupNamespaceDoc) string {
 					if n.Regions != nil {
 						return fmt.Sprintf("%s (only %s)", n.Name, strings.Join(n.Regions, " and "))
 					}

@@ -268,8 +268,8 @@ func restoreAccess(ctx context.Context, term *terminal.Terminal, cluster *connec
 	if err != nil {
 		return err
 	}
-	users := display.Convert(now.GetAccess().GetUsers(), (*topologyv1.User).GetName)
-	roles := display.Convert(now.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
+	users := topology.Convert(now.GetAccess().GetUsers(), (*topologyv1.User).GetName)
+	roles := topology.Convert(now.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
 	r := &adminv1.ChangeAccessRequest{}
 	for _, b := range s.Access {
 		e := &adminv1.AccessEdit{}

@@ -240,7 +240,7 @@ func turnFeedsOn(ctx context.Context, term *terminal.Terminal, cluster *connect.
 func archiveDoc(a *adminv1.ArchiveStatus) display.Object {
 	return display.Object{
 		"node,omitempty", a.GetNode(), "failure,omitempty", a.GetFailure(), "lag_ms", a.GetLagMs(),
-		"namespaces", display.Convert(a.GetNamespaces(), func(ns *adminv1.ArchivedNamespace) display.Object {
+		"namespaces", topology.Convert(a.GetNamespaces(), func(ns *adminv1.ArchivedNamespace) display.Object {
 			return display.Object{
 				"name", ns.GetName(), "from", display.OptionalTime(ns.GetFromMs()), "until", display.OptionalTime(ns.GetUntilMs()),
 				"gap,omitempty", ns.GetGap(), "failure,omitempty", ns.GetFailure(),

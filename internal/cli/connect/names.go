@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -55,11 +54,11 @@ func (c *Connection) Completed(names func(*topology.Topology) []string) Completi
 
 // Users and Roles return names that only those who may operate the cluster can get.
 func (c *Connection) Users(cmd *cobra.Command) []string {
-	return display.Convert(c.access(cmd).GetUsers(), (*topologyv1.User).GetName)
+	return topology.Convert(c.access(cmd).GetUsers(), (*topologyv1.User).GetName)
 }
 
 func (c *Connection) Roles(cmd *cobra.Command) []string {
-	return display.Convert(c.access(cmd).GetRoles(), (*topologyv1.AccessRole).GetName)
+	return topology.Convert(c.access(cmd).GetRoles(), (*topologyv1.AccessRole).GetName)
 }
 
 func (c *Connection) access(cmd *cobra.Command) *topologyv1.Access {
@@ -107,9 +106,9 @@ func (c *Connection) Has(ctx context.Context, kind, name string) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		names := display.Convert(resp.GetAccess().GetUsers(), (*topologyv1.User).GetName)
+		names := topology.Convert(resp.GetAccess().GetUsers(), (*topologyv1.User).GetName)
 		if kind == "role" {
-			names = display.Convert(resp.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
+			names = topology.Convert(resp.GetAccess().GetRoles(), (*topologyv1.AccessRole).GetName)
 		}
 		return slices.Contains(names, name), nil
 	case "context":

@@ -51,7 +51,7 @@ func PrintEvents(term *terminal.Terminal, all []*topologyv1.Change) error {
 	if len(all) == 0 && term.Format == terminal.OutputTable {
 		term.Say("no events were found")
 	}
-	return term.Print(display.Convert(all, eventDoc), func(w io.Writer) {
+	return term.Print(topology.Convert(all, eventDoc), func(w io.Writer) {
 		for _, c := range all {
 			writeEvent(w, c)
 		}

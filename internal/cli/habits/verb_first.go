@@ -11,7 +11,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
 // otherKinds are words of other systems for what a group of commands is about.
@@ -83,5 +82,5 @@ func CheckSetting(cmd *cobra.Command, term *terminal.Terminal, args []string) er
 }
 
 func quotedList(words []string) string {
-	return strings.Join(display.Convert(words, parse.Quote), ", ")
+	return strings.Join(topology.Convert(words, parse.Quote), ", ")
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/migration"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 )
@@ -80,7 +81,7 @@ func shownKey(key string) string {
 
 func printComparison(term *terminal.Terminal, c migration.Comparison, found []migration.Difference, partial bool) error {
 	table := display.NewTable(">DATABASE", "KEY", "DIFFERENCE")
-	doc := display.Object{"keys", c.Keys, "different", c.Different, "busy", c.Busy, "differences", display.Convert(found, func(d migration.Difference) display.Object {
+	doc := display.Object{"keys", c.Keys, "different", c.Different, "busy", c.Busy, "differences", topology.Convert(found, func(d migration.Difference) display.Object {
 		how := d.How
 		if d.Busy {
 			how = "busy: " + how

@@ -6,7 +6,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
-	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // An export looks at so many records, or bytes, before it decides how to write them.
@@ -54,7 +54,7 @@ func (r *rowsFile) shaped(records iter.Seq2[client.Record, error]) iter.Seq2[cli
 }
 
 func (r *rowsFile) decide(first []client.Record) {
-	values := display.Convert(first, func(rec client.Record) []byte { return rec.Value })
+	values := topology.Convert(first, func(rec client.Record) []byte { return rec.Value })
 	if !r.flags.columns {
 		r.table.Tabs = rows.FromTabs(values) // the header row says the rest
 		return

@@ -16,6 +16,7 @@ import (
 	"github.com/gomodule/redigo/redis"
 
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/migration"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/tools/dump"
@@ -104,7 +105,7 @@ func (s *redisSource) noteOtherDatabases(ctx context.Context, in *rowsInput) err
 		}
 	}
 	delete(counts, own)
-	others := display.Convert(slices.Sorted(maps.Keys(counts)), func(number int) string { return fmt.Sprintf("%d in database %d", counts[number], number) })
+	others := topology.Convert(slices.Sorted(maps.Keys(counts)), func(number int) string { return fmt.Sprintf("%d in database %d", counts[number], number) })
 	text := fmt.Sprintf("only database %d is imported, and Redis has further keys (%s): copy all with --follow, or each by itself, with /NUMBER at the end of the address",
 		own, strings.Join(others, ", "))
 	switch {

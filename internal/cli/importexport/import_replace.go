@@ -51,7 +51,7 @@ func (im *importer) hasStored(rec client.Record) bool {
 
 func (im *importer) delete(ctx context.Context, records []client.Record) error {
 	for batch := range slices.Chunk(records, max(1, min(im.maxRows, im.maxBatch/topology.MaxKeyBytes))) {
-		ops := display.Convert(batch, func(rec client.Record) client.Operation { return client.Operation{Key: rec.Key, Delete: true} })
+		ops := topology.Convert(batch, func(rec client.Record) client.Operation { return client.Operation{Key: rec.Key, Delete: true} })
 		results, err := im.client.Batch(ctx, ops, im.options...)
 		if err != nil {
 			return err

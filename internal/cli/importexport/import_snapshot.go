@@ -2,7 +2,6 @@ package importexport
 
 import (
 	"bufio"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,7 +12,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/input"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
-	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
@@ -92,7 +92,7 @@ func (s *snapshotSource) emit(p rdb.Piece, emit func(rows.Row)) {
 	row := rows.Row{Record: rec}
 	if p.Members != nil {
 		row.Type, row.Continued, row.Offset, row.More = p.Type, p.Offset > 0, p.Offset, p.More
-		row.Value, row.Err = json.Marshal(display.Convert(p.Members, func(words []string) dump.Member { return words }))
+		row.Value, row.Err = jsondoc.Marshal(topology.Convert(p.Members, func(words []string) dump.Member { return words }))
 	}
 	if p.Type != "" {
 		emit(row)

@@ -48,16 +48,16 @@ func survey(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	refused, lacking := display.NewTable("WOULD BE REFUSED", "WHY"), display.NewTable("KVASIR LACKS", ">CALLS")
 	doc := display.Object{
 		"version", s.Version, "mode", r.Mode, "replicates", s.Replicates,
-		"keys", display.Convert(s.Stock, func(k migration.Stock) display.Object {
+		"keys", topology.Convert(s.Stock, func(k migration.Stock) display.Object {
 			stock.Add(k.Database, k.Type, display.CountText(k.Keys), display.CountText(k.Expiring), display.SizeText(uint64(k.Bytes)),
 				shownKey(k.Largest)+", "+display.SizeText(uint64(k.LargestBytes)))
 			return display.Object{"database", k.Database, "type", k.Type, "keys", k.Keys, "expiring", k.Expiring, "bytes", k.Bytes, "largest", k.Largest, "largest_bytes", k.LargestBytes}
 		}),
-		"refused_keys", s.RefusedKeys, "refused", display.Convert(s.Refused, func(u migration.Unfit) display.Object {
+		"refused_keys", s.RefusedKeys, "refused", topology.Convert(s.Refused, func(u migration.Unfit) display.Object {
 			refused.Add(shownKey(u.Key), u.Why)
 			return display.Object{"key", u.Key, "why", u.Why}
 		}),
-		"lacking_commands", display.Convert(slices.Sorted(maps.Keys(s.Lacking)), func(command string) display.Object {
+		"lacking_commands", topology.Convert(slices.Sorted(maps.Keys(s.Lacking)), func(command string) display.Object {
 			lacking.Add(command, display.CountText(s.Lacking[command]))
 			return display.Object{"command", command, "calls", s.Lacking[command]}
 		}),

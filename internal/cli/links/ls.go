@@ -55,7 +55,7 @@ func printLinks(term *terminal.Terminal, links []topology.Link, statuses map[uin
 		}
 		return display.MillisText(*ms)
 	}
-	docs := display.Convert(links, func(l topology.Link) view.LinkDoc { return view.DescribeLink(l, statuses[l.ID]) })
+	docs := topology.Convert(links, func(l topology.Link) view.LinkDoc { return view.DescribeLink(l, statuses[l.ID]) })
 	return term.Print(docs, func(w io.Writer) {
 		if len(docs) == 0 {
 			term.Say("this cluster has no link")

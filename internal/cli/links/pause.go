@@ -51,7 +51,7 @@ func steer(term *terminal.Terminal, cluster *connect.Connection, done string, re
 }
 
 func printDone(term *terminal.Terminal, done string, links []topology.Link) error {
-	docs := display.Convert(links, func(l topology.Link) display.Object { return display.Object{"link", l.Name, "namespace", l.Namespace} })
+	docs := topology.Convert(links, func(l topology.Link) display.Object { return display.Object{"link", l.Name, "namespace", l.Namespace} })
 	return term.Print(docs, func(w io.Writer) {
 		for _, l := range links {
 			fmt.Fprintf(w, "%s link %s of namespace %s\n", done, l.Name, l.Namespace)

@@ -207,7 +207,7 @@ func StandbyLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comm
 
 func printPairs(term *terminal.Terminal, all ...*adminv1.GetStandbyResponse) error {
 	table := display.NewTable("NAMESPACE", "ROLE", "OTHER CLUSTER", ">BEHIND", "STATE")
-	docs := display.Convert(all, func(r *adminv1.GetStandbyResponse) display.Object {
+	docs := topology.Convert(all, func(r *adminv1.GetStandbyResponse) display.Object {
 		end, behind := endOf(r), "-"
 		doc := display.Object{"namespace", r.GetNamespace().GetName(), "role", end.Role.String(), "peer", end.Peer, "copying", r.GetCopying(), "problem,omitempty", r.GetProblem()}
 		if r.GetMomentMs() != 0 {

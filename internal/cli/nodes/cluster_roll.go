@@ -99,7 +99,7 @@ type rollDoc struct {
 }
 
 func rollDocs(all []*rolled) []rollDoc {
-	return display.Convert(all, func(p *rolled) rollDoc { return p.doc })
+	return topology.Convert(all, func(p *rolled) rollDoc { return p.doc })
 }
 
 func (r *roll) run(ctx context.Context) error {
@@ -319,7 +319,7 @@ func (r *roll) processes(ctx context.Context, v *rollView) ([]*rolled, error) {
 	if err != nil {
 		return nil, err
 	}
-	asked := display.Convert(picked, func(p *rolled) connect.Answered[*adminv1.GetProcessResponse] { return p.Answered })
+	asked := topology.Convert(picked, func(p *rolled) connect.Answered[*adminv1.GetProcessResponse] { return p.Answered })
 	now := time.Now()
 	if err := connect.AskAll(ctx, r.cluster, asked, r.cluster.Timeout, askProcess); err != nil {
 		return nil, err

@@ -91,11 +91,11 @@ func clusterDocOf(v *view.Cluster) display.Object {
 		"cluster_id", t.ClusterID, "epoch", t.Epoch, "formed", t.Formed(), "founding_nodes", t.FoundingNodes, "vnodes", t.Vnodes,
 		"answered_by", v.AnsweredBy, "control_plane_available", v.Controlled,
 		"control_problems", v.ControlProblems(), "health", v.Assess().Status, // as in kvctl health
-		"conditions", display.Convert(v.Conditions, func(c *topologyv1.Condition) display.Object {
+		"conditions", topology.Convert(v.Conditions, func(c *topologyv1.Condition) display.Object {
 			return display.Object{"kind", c.GetKind(), "text", c.GetText(), "since", display.TimeDoc(c.GetSinceMs())}
 		}),
-		"nodes", v.NodeDocs(), "orchestrators", display.Convert(v.Orchestrators, orchestratorDoc), "namespaces", view.NamespaceDocs(t),
-		"losses", display.Convert(v.Losses, view.NewLossDoc), // what was given up as lost, oldest first
+		"nodes", v.NodeDocs(), "orchestrators", topology.Convert(v.Orchestrators, orchestratorDoc), "namespaces", view.NamespaceDocs(t),
+		"losses", topology.Convert(v.Losses, view.NewLossDoc), // what was given up as lost, oldest first
 	}
 }
 
@@ -132,7 +132,7 @@ func writeCluster(w io.Writer, v *view.Cluster) {
 		v.WriteReasons(w)
 	}
 	display.Lines(w, health.Failures())
-	display.Paragraph(w, display.Convert(v.Conditions, (*topologyv1.Condition).GetText))
+	display.Paragraph(w, topology.Convert(v.Conditions, (*topologyv1.Condition).GetText))
 	orchestratorTable(v).WriteBelow(w)
 	if len(t.Namespaces) > 0 {
 		fmt.Fprintln(w)

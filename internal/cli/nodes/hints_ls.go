@@ -52,7 +52,7 @@ records to the other nodes.`,
 			}
 			hints := display.NewTable("NODE", "FOR", "NAMESPACE", ">VNODE", ">RECORDS", ">SIZE", ">OLDEST")
 			sums := display.NewTable("NODE", ">RECORDS", ">OF", ">SIZE", ">OF", ">MAX AGE", ">DROPPED", ">EXPIRED")
-			docs := display.Convert(nodes, func(n connect.Answered[*adminv1.ListHintsResponse]) display.Object {
+			docs := topology.Convert(nodes, func(n connect.Answered[*adminv1.ListHintsResponse]) display.Object {
 				return describeHints(t, n.Name, n.Answer, hints, sums)
 			})
 			return term.Print(docs, func(w io.Writer) {
@@ -75,7 +75,7 @@ func describeHints(t *topology.Topology, node string, r *adminv1.ListHintsRespon
 	return display.Object{
 		"node", node, "records", r.GetCount(), "size_bytes", r.GetBytes(), "max_hints", r.GetMaxCount(), "max_hint_bytes", r.GetMaxBytes(),
 		"max_hint_age_ms", r.GetMaxAgeMs(), "dropped", r.GetDropped(), "expired", r.GetExpired(), "sampled_at", display.TimeDoc(r.GetSampledAtMs()),
-		"hints", display.Convert(r.GetGroups(), func(g *adminv1.HintGroup) display.Object {
+		"hints", topology.Convert(r.GetGroups(), func(g *adminv1.HintGroup) display.Object {
 			target, age := t.NodeName(g.GetTarget()), ageText(r.GetSampledAtMs(), g.GetOldestMs())
 			hints.Add(node, target, cmp.Or(g.GetNamespace(), "(dropped)"), g.GetVnode(), display.CountText(g.GetCount()), display.SizeText(g.GetBytes()), age)
 			return display.Object{

@@ -170,10 +170,10 @@ func writeNode(w io.Writer, v *view.Cluster, n *view.Node) {
 		"clock", clockLine(st),
 		"requests in flight", fmt.Sprint(st.GetRequestsInFlight()),
 		"write backlog", display.Plural(int(st.GetWriteBacklog()), "record"),
-		"cannot reach", namesText(display.Convert(st.GetUnreachable(), v.Topology.NodeName)),
+		"cannot reach", namesText(topology.Convert(st.GetUnreachable(), v.Topology.NodeName)),
 		"age of figures", display.DurationText(n.Age),
 	)...)
-	display.Paragraph(w, display.Convert(n.Remarks(), func(text string) string { return n.Name + " " + text }))
+	display.Paragraph(w, topology.Convert(n.Remarks(), func(text string) string { return n.Name + " " + text }))
 	writeChecks(w, n.Checks)
 	writeNodeTables(w, v.Topology, st)
 }

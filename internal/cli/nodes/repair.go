@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -39,7 +40,7 @@ damaged data was found on its disk. Vnodes whose hints were lost are DIRTY, and 
 			}
 			sums := display.NewTable("NODE", "REPAIR", ">ROUNDS", ">LAST", ">TOOK", ">READ", ">SENT", ">RECEIVED", ">DIRTY", "SCRUB", ">ROT")
 			each := display.NewTable("NODE", "NAMESPACE", ">VNODE", "STATE", ">AGE", ">RECORDS", ">REPAIRED", "REASON")
-			docs := display.Convert(nodes, func(n connect.Answered[*adminv1.GetRepairStatusResponse]) display.Object {
+			docs := topology.Convert(nodes, func(n connect.Answered[*adminv1.GetRepairStatusResponse]) display.Object {
 				return describeRepair(n.Name, n.Answer, sums, each)
 			})
 			return term.Print(docs, func(w io.Writer) {
@@ -110,7 +111,7 @@ func steerRepair(
 	if err != nil {
 		return err
 	}
-	docs := display.Convert(nodes, func(n connect.Answered[struct{}]) display.Object {
+	docs := topology.Convert(nodes, func(n connect.Answered[struct{}]) display.Object {
 		return display.Object{"node", n.Name, "repair", done}
 	})
 	return term.Print(docs, func(w io.Writer) {
@@ -144,7 +145,7 @@ func describeRepair(node string, r *adminv1.GetRepairStatusResponse, sums, each 
 		"bytes_read", r.GetBytesRead(), "records_sent", r.GetRecordsSent(), "records_received", r.GetRecordsReceived(),
 		"dirty_vnodes", r.GetDirtyVnodes(), "scrub_rounds", r.GetScrubRounds(), "scrub_bytes", r.GetScrubBytes(),
 		"scrub_progress", r.GetScrubProgress(), "corruptions", r.GetCorruptions(),
-		"vnodes,omitempty", display.Convert(r.GetVnodes(), func(v *adminv1.VnodeRepair) display.Object { return describeVnodeRepair(node, v, each) }),
+		"vnodes,omitempty", topology.Convert(r.GetVnodes(), func(v *adminv1.VnodeRepair) display.Object { return describeVnodeRepair(node, v, each) }),
 	}
 }
 

@@ -59,7 +59,7 @@ func showCopies(ctx context.Context, term *terminal.Terminal, cluster *connect.C
 		}
 	}
 	drained := v.NamesOf(v.IsDrainedReporting)
-	doc := display.Object{"copies", copies, "drained", drained, "history", display.Convert(changes, display.ChangeDoc)}
+	doc := display.Object{"copies", copies, "drained", drained, "history", topology.Convert(changes, display.ChangeDoc)}
 	return term.Print(doc, func(w io.Writer) {
 		if len(copies) == 0 {
 			fmt.Fprintln(w, whyNoCopies(v))

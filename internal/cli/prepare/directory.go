@@ -20,7 +20,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
-	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -87,7 +87,7 @@ func (d *directory) orchestrators() []string {
 }
 
 func addresses(hosts []string, port string) []string {
-	return display.Convert(hosts, func(host string) string { return net.JoinHostPort(host, port) })
+	return topology.Convert(hosts, func(host string) string { return net.JoinHostPort(host, port) })
 }
 
 // write writes the files that are missing. The plan is the last one, so a run that has failed can be repeated.

@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -48,7 +49,7 @@ one is refused, unless --new asks for a second cluster.`,
 			if err := d.load(); err != nil {
 				return err
 			}
-			hosts = display.Convert(hosts, strings.ToLower)
+			hosts = topology.Convert(hosts, strings.ToLower)
 			switch founding := d.Founders == 0; {
 			case isNew && !founding:
 				return terminal.Usagef("the directory %s already has a cluster: leave --new out, or name another directory with --dir", d.path)
@@ -154,7 +155,7 @@ Then:
   kvctl health
 `, d.path, strings.Join(d.Hosts, ", "), strings.Join(changed, " "), parse.ShellWord(filepath.Join(d.path, hostsDir)), destination)
 		if !founding && len(added) > 0 {
-			fmt.Fprintf(w, "  kvctl ring apply --add %s --wait\n", strings.Join(display.Convert(added, d.nodeOf), ","))
+			fmt.Fprintf(w, "  kvctl ring apply --add %s --wait\n", strings.Join(topology.Convert(added, d.nodeOf), ","))
 		}
 		fmt.Fprintf(w, `
 An application needs %s, and one of these. Let %s resolve to the hosts, or name a host instead.

@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/bulk/input"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/present/display"
@@ -59,7 +60,7 @@ except that a check may precede a write.`,
 				return err
 			}
 			defer c.Close()
-			ops := display.Convert(lines, func(l operationLine) client.Operation { return l.Operation })
+			ops := topology.Convert(lines, func(l operationLine) client.Operation { return l.Operation })
 			done, err := c.Commit(ctx, ops, f.Options()...)
 			if e, ok := errors.AsType[*client.Error](err); ok && e.Key != nil {
 				i, _ := strconv.Atoi(e.Details["operation"]) // it is a number if there is a key

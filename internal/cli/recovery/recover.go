@@ -179,12 +179,12 @@ func newRecoverDoc(v *View, f recoverFlags) *recoverDoc {
 	d := &recoverDoc{
 		Cluster: v.Newest.ClusterID, Recovery: v.Seal.GetRecovery(), Generation: v.Seal.GetGeneration(), Resumed: v.Resumed,
 		Epoch: topology.EpochString(v.Newest.Epoch), NewestAt: v.NewestAt, File: f.file, refusal: v.Refusal(),
-		Without: display.Convert(v.Without, func(n *topology.Node) string { return n.Name }),
+		Without: topology.Convert(v.Without, func(n *topology.Node) string { return n.Name }),
 		nodes:   display.NewTable("NODE", ">#", "EPOCH", ""), orchestrators: display.NewTable("ORCHESTRATOR", "ADDRESS", ""),
 	}
 	nodes := slices.Clone(v.Newest.Nodes)
 	slices.SortFunc(nodes, func(a, b topology.Node) int { return display.CompareNames(a.Name, b.Name) })
-	d.Nodes = display.Convert(nodes, func(n topology.Node) display.Object {
+	d.Nodes = topology.Convert(nodes, func(n topology.Node) display.Object {
 		got, answers := v.Answers[n.Incarnation]
 		epoch, sealedFor, what := "", "", ""
 		if answers {
@@ -201,7 +201,7 @@ func newRecoverDoc(v *View, f recoverFlags) *recoverDoc {
 		d.nodes.Add(n.Name, n.Incarnation, epoch, what)
 		return display.Object{"name", n.Name, "incarnation", n.Incarnation, "answers", answers, "epoch", epoch, "sealed_for", sealedFor}
 	})
-	d.Orchestrators = display.Convert(v.Orchestrators, func(o Orchestrator) display.Object {
+	d.Orchestrators = topology.Convert(v.Orchestrators, func(o Orchestrator) display.Object {
 		d.orchestrators.Add(o.Name, o.Address, o.What)
 		return display.Object{"name", o.Name, "address", o.Address, "answers", o.There, "what", o.What}
 	})
@@ -247,7 +247,7 @@ Then check the result with: kvctl cluster status
 
 // acceptLoss has running orchestrators give up what is lost.
 func acceptLoss(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection, f recoverFlags) error {
-	r := &adminv1.AcceptLossRequest{DryRun: true, Vnodes: display.Convert(f.vnodes, func(v uint) uint32 { return uint32(v) })}
+	r := &adminv1.AcceptLossRequest{DryRun: true, Vnodes: topology.Convert(f.vnodes, func(v uint) uint32 { return uint32(v) })}
 	found, err := cluster.Leader().AcceptLoss(ctx, r)
 	if err != nil {
 		return err

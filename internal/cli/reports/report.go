@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/report"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -171,7 +172,7 @@ conditions see kvctl report --help.`,
 				term.Warn("%s of the wrong type left out of the measures", display.Plural(stats.Skipped, "value"))
 			}
 			// The values are texts and numbers as they were written. A missing value is null, and so is a measure of no values.
-			docs := display.Convert(groups, func(g client.Group) display.Object {
+			docs := topology.Convert(groups, func(g client.Group) display.Object {
 				group, measured := map[string]any{}, map[string]any{}
 				for i, field := range by {
 					group[field] = fieldDoc(g.Keys[i])

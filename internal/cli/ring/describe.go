@@ -31,7 +31,7 @@ func Show(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 			docs, tab := []display.Object{}, display.NewTable(">VNODE", "FIRST TOKEN", ">CHANGED", "SLOTS")
 			for v := range t.Vnodes {
 				first, _ := ring.Range(v, t.Vnodes)
-				slots := display.Convert(t.Ring[v].Slots, func(s topology.Slot) string { return slotText(t, s) })
+				slots := topology.Convert(t.Ring[v].Slots, func(s topology.Slot) string { return slotText(t, s) })
 				docs = append(docs, vnodeDoc(t, v, quorum.MaxN))
 				tab.Add(v, tokenText(first), topology.EpochString(t.Ring[v].ChangedEpoch), strings.Join(slots, "  "))
 			}
@@ -56,7 +56,7 @@ func vnodeDoc(t *topology.Topology, vnode uint32, n int) display.Object {
 	slots := t.Ring[vnode].Slots
 	return display.Object{
 		"vnode", vnode, "first_token", tokenText(first), "last_token", tokenText(last), "changed_epoch", t.Ring[vnode].ChangedEpoch,
-		"slots", display.Convert(slots[:min(n, len(slots))], func(s topology.Slot) display.Object {
+		"slots", topology.Convert(slots[:min(n, len(slots))], func(s topology.Slot) display.Object {
 			zone, incoming := "", ""
 			if node := t.Node(s.Node); node != nil {
 				zone = node.Zone

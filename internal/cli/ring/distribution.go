@@ -63,7 +63,7 @@ func describeDistribution(t *topology.Topology, uses ringUse) (doc display.Objec
 	})
 	tab := display.NewTable("NODE", "ZONE", ">SLOTS", ">SHARE", ">RECORDS", ">DATA", ">OPS/S", "")
 	var ofSlots, ofRecords, ofBytes, ofOperations []float64 // of the nodes with slots
-	docs := display.Convert(nodes, func(n topology.Node) display.Object {
+	docs := topology.Convert(nodes, func(n topology.Node) display.Object {
 		slots, bar := counts[n.Incarnation], "spare"
 		share := float64(slots) / float64(sum)
 		if slots > 0 {

@@ -100,7 +100,7 @@ func explainCollection(ctx context.Context, term *terminal.Terminal, cluster *co
 		state = "deleted or expired since " + *display.TimestampDoc(res.GetDeadSince())
 	}
 	tab := display.NewTable("REPLICA", ">DELETED", "OLDEST", "PROMISED", "CERTIFIED", "STATE")
-	replicas := display.Convert(res.GetReplicas(), func(c *adminv1.CollectionReplica) display.Object {
+	replicas := topology.Convert(res.GetReplicas(), func(c *adminv1.CollectionReplica) display.Object {
 		oldest, promised, certified := display.TimestampDoc(c.GetOldestDead()), display.TimestampDoc(c.GetPromise()), display.TimestampDoc(c.GetCertificate())
 		state := "answers"
 		if !c.GetReachable() {

@@ -10,7 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/operation"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
-	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/view"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -31,7 +31,7 @@ last, also those that kvctl carries out on other machines.`,
 			if err != nil {
 				return err
 			}
-			docs := display.Convert(all, func(o *adminv1.ObservedOperation) *view.OperationDoc { return view.NewOperationDoc(t, o) })
+			docs := topology.Convert(all, func(o *adminv1.ObservedOperation) *view.OperationDoc { return view.NewOperationDoc(t, o) })
 			return term.Print(docs, func(w io.Writer) { view.WriteOperations(w, docs) })
 		},
 	}

@@ -24,7 +24,7 @@ func settingsVersions(ctx context.Context, cluster *connect.Connection) ([]clust
 	if err == nil && len(resp.GetVersions()) == 0 {
 		err = fmt.Errorf("the orchestrators have stored no settings")
 	}
-	return display.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto), err
+	return topology.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto), err
 }
 
 func ConfigHistory(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -109,7 +109,7 @@ func diffVersions(ctx context.Context, term *terminal.Terminal, cluster *connect
 // printDiff prints the difference between settings. toVersion is 0 for those of a file.
 func printDiff(term *terminal.Terminal, from, to topology.Settings, toVersion uint64) error {
 	changes := topology.DiffSettings(from, to)
-	return term.Print(display.Object{"from", from.Version, "to", toVersion, "changes", display.Convert(changes, settingChangeDoc)}, func(w io.Writer) {
+	return term.Print(display.Object{"from", from.Version, "to", toVersion, "changes", topology.Convert(changes, settingChangeDoc)}, func(w io.Writer) {
 		name := fmt.Sprintf("version %d", toVersion)
 		if toVersion == 0 {
 			name = "the file"

@@ -174,8 +174,8 @@ func changeSettings(ctx context.Context, term *terminal.Terminal, cluster *conne
 	reason := func(n *view.Node) string { return settingsReason(n, settingsState(n, u.after)) }
 	doc := display.Object{
 		"version", version, "epoch", u.after.Epoch, "dry_run", f.dryRun, // the epoch is 0 with dry_run
-		"changes", display.Convert(changes, settingChangeDoc), "warnings", u.warnings, "acknowledged", acknowledged,
-		"waiting_for", display.Convert(waiting, func(n *view.Node) display.Object { return display.Object{"name", n.Name, "reason", reason(n)} }),
+		"changes", topology.Convert(changes, settingChangeDoc), "warnings", u.warnings, "acknowledged", acknowledged,
+		"waiting_for", topology.Convert(waiting, func(n *view.Node) display.Object { return display.Object{"name", n.Name, "reason", reason(n)} }),
 	}
 	write := func(w io.Writer) {
 		if len(changes) == 0 {

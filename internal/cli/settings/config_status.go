@@ -94,8 +94,8 @@ func showSettingsStatus(ctx context.Context, term *terminal.Terminal, cluster *c
 	hash, tab := hashText(current.Settings.Hash()), display.NewTable("NAME", ">VERSION", "HASH", "STATE", "PROCESS", "NOTE")
 	doc := display.Object{
 		"version", current.Settings.Version, "epoch", current.Epoch, "hash", hash,
-		"nodes", display.Convert(nodes, func(n *view.Node) display.Object { return describeNodeSettings(n, versions, usual, tab) }),
-		"orchestrators", display.Convert(v.Orchestrators, func(o *adminv1.ObservedOrchestrator) display.Object {
+		"nodes", topology.Convert(nodes, func(n *view.Node) display.Object { return describeNodeSettings(n, versions, usual, tab) }),
+		"orchestrators", topology.Convert(v.Orchestrators, func(o *adminv1.ObservedOrchestrator) display.Object {
 			return describeOrchestratorSettings(o, versions, tab)
 		}),
 	}

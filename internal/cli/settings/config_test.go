@@ -14,7 +14,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -44,7 +43,7 @@ func versions(f *clitest.Cluster) []clusterstate.SettingsVersion {
 	if err != nil {
 		panic(err)
 	}
-	return display.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto)
+	return topology.Convert(resp.GetVersions(), clusterstate.SettingsVersionFromProto)
 }
 
 func TestConfigSet(t *testing.T) {

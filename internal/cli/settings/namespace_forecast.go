@@ -193,12 +193,12 @@ func (f *forecast) print(ctx context.Context) error {
 	doc := display.Object{
 		"namespace", f.old.Name, "from", f.old.KindText(), "to", f.wanted.KindText(), "keys", f.records, "bytes", f.bytes, "room_per_node_bytes", f.room(),
 		"least_free_bytes,omitempty", f.free, "idle_ms", idle.Milliseconds(), "busy_ms", busy.Milliseconds(), "changes", f.changes(), "obstacles", f.obstacles,
-		"largest_partitions", display.Convert(f.largest(), func(p string) display.Object {
+		"largest_partitions", topology.Convert(f.largest(), func(p string) display.Object {
 			partitions.Add(cmp.Or(strings.TrimPrefix(parse.Quote(p), `""`), "(all keys)"), display.SizeText(f.partitions[p]))
 			return display.Object{"partition", p, "bytes", f.partitions[p], "uncertain_bytes,omitempty", f.slack}
 		}),
-		"working_partition,omitempty", f.workingRule(), "observed_commands", f.load.commands, "crossings", display.Convert(f.load.crossings, func(c *adminv1.SampleCrossingsResponse_Crossing) display.Object {
-			keys, would := display.Convert(c.Keys, func(key []byte) string { return parse.Quote(string(key)) }), "work, but as a transaction, which is slower"
+		"working_partition,omitempty", f.workingRule(), "observed_commands", f.load.commands, "crossings", topology.Convert(f.load.crossings, func(c *adminv1.SampleCrossingsResponse_Crossing) display.Object {
+			keys, would := topology.Convert(c.Keys, func(key []byte) string { return parse.Quote(string(key)) }), "work, but as a transaction, which is slower"
 			if c.Failure != "" {
 				would = "FAIL: " + c.Failure
 			}

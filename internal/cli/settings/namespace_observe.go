@@ -127,7 +127,7 @@ func (f *forecast) breakage() error {
 	if len(failures) == 0 || f.force {
 		return nil
 	}
-	named := display.Convert(failures[:min(len(failures), maxNamedFailures)], func(c *crossing) string { return fmt.Sprintf("%s (%s)", c.Command, c.Failure) })
+	named := topology.Convert(failures[:min(len(failures), maxNamedFailures)], func(c *crossing) string { return fmt.Sprintf("%s (%s)", c.Command, c.Failure) })
 	if more := len(failures) - len(named); more > 0 {
 		named = append(named, fmt.Sprintf("and %d more", more))
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/present/view"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -37,7 +38,7 @@ more records. Rates count keys and scans, in a sample of the last 10 to 20 secon
 			if err != nil {
 				return err
 			}
-			reports := display.Convert(nodes, func(n connect.Answered[*adminv1.GetHotKeysResponse]) *adminv1.GetHotKeysResponse { return n.Answer })
+			reports := topology.Convert(nodes, func(n connect.Answered[*adminv1.GetHotKeysResponse]) *adminv1.GetHotKeysResponse { return n.Answer })
 			largest, largestDocs := view.LargestPartitions(t, reports, limit)
 			busiest, busiestDocs := view.BusiestPartitions(t, reports, limit)
 			return term.Print(display.Object{"limit_bytes", t.Settings.MaxPartitionBytes, "largest", largestDocs, "busiest", busiestDocs}, func(w io.Writer) {

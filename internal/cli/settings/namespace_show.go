@@ -102,7 +102,7 @@ func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 				return err
 			}
 			changes := events.HistoryOrWarning(cmd.Context(), term, cluster, &adminv1.ListChangesRequest{Subject: "namespace", Name: args[0]})
-			doc := append(view.NamespaceDocIn(t, ns), "history", display.Convert(changes, display.ChangeDoc))
+			doc := append(view.NamespaceDocIn(t, ns), "history", topology.Convert(changes, display.ChangeDoc))
 			return term.Print(doc, func(w io.Writer) {
 				display.Fields(w, namespaceFields(ns, view.GrowthNote(t, ns))...)
 				events.WriteHistory(w, changes)

@@ -76,7 +76,7 @@ func (e NoClusterError) Error() string {
 
 // cause returns why each endpoint did not answer.
 func (e NoClusterError) cause(separator string) string {
-	return strings.Join(display.Convert(e.Causes, error.Error), separator)
+	return strings.Join(topology.Convert(e.Causes, error.Error), separator)
 }
 
 func (e NoClusterError) Unwrap() []error { return append([]error{client.ErrNoCluster}, e.Causes...) }

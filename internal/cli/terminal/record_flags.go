@@ -127,7 +127,7 @@ func (f *RecordFlags) ParseLine(words []string, withTTL bool) (args []string, _ 
 	if err := cmp.Or(cmd.ParseFlags(words), cmd.ValidateFlagGroups()); err != nil {
 		return nil, err
 	}
-	return display.Convert(cmd.Flags().Args(), func(w string) string { return strings.TrimPrefix(w, plain) }), nil
+	return topology.Convert(cmd.Flags().Args(), func(w string) string { return strings.TrimPrefix(w, plain) }), nil
 }
 
 // Missing names the key and its namespace in the error of a key that has no value.

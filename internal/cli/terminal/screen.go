@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
@@ -77,7 +78,7 @@ func (s *Screen) Show(page []byte) error {
 	if rows > 1 && len(lines) > rows {
 		lines = append(lines[:rows-1], fmt.Sprintf("... %d more lines", len(lines)-rows+1))
 	}
-	lines = display.Convert(lines, func(line string) string { return display.Fitted(line, columns) })
+	lines = topology.Convert(lines, func(line string) string { return display.Fitted(line, columns) })
 	_, err := fmt.Fprint(Unescaped(s.term.Stdout), Home+strings.Join(lines, "\r\n")) // the terminal itself does not return to the first column now
 	return WriteError(err)
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
@@ -50,16 +51,25 @@ func (t *Terminal) Print(doc any, people func(w io.Writer)) error {
 	var err error
 	switch t.Format {
 	case OutputJSON:
-		enc := json.NewEncoder(w)
-		enc.SetEscapeHTML(false)
-		enc.SetIndent("", "  ")
-		err = enc.Encode(doc)
+		err = writeJSON(w, doc)
 	case OutputYAML:
 		err = WriteYAML(w, doc)
 	default:
 		people(w)
 	}
 	return WriteError(errors.Join(err, w.Flush()))
+}
+
+// writeJSON writes a document with indentation.
+func writeJSON(w io.Writer, doc any) error {
+	b, err := jsondoc.Marshal(doc)
+	if err != nil {
+		return err
+	}
+	enc := json.NewEncoder(w)
+	enc.SetEscapeHTML(false)
+	enc.SetIndent("", "  ")
+	return enc.Encode(json.RawMessage(b))
 }
 
 // PrintLine prints the result of a command that is a single line for people.

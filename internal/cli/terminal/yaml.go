@@ -9,11 +9,13 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 )
 
 // WriteYAML writes a document with the names and the order that it has in JSON.
 func WriteYAML(w io.Writer, doc any) error {
-	b, err := json.Marshal(doc)
+	b, err := jsondoc.Marshal(doc)
 	if err != nil {
 		return err
 	}

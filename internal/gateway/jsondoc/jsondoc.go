@@ -6,11 +6,20 @@ package jsondoc
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"strings"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+	jsonv1 "github.com/go-json-experiment/json/v1"
 )
+
+var options = json.JoinOptions(jsonv1.DefaultOptionsV1(), json.FormatNilSliceAsNull(false), jsontext.EscapeForHTML(false))
+
+// Marshal writes a document as encoding/json does, except that a nil list is [], and that <, >, & and the replacement character
+// are not escaped.
+func Marshal(doc any) ([]byte, error) { return json.Marshal(doc, options) }
 
 // Object is a document, or a part of one: names and values in turn, in the order in which they are printed. As in the tag of
 // a struct, "name,omitempty" is left out if its value is empty. A document that programs read again is a struct.
@@ -18,8 +27,6 @@ type Object []any
 
 func (o Object) MarshalJSON() ([]byte, error) {
 	var out bytes.Buffer
-	enc := json.NewEncoder(&out)
-	enc.SetEscapeHTML(false) // the encoder of the whole document decides that
 	out.WriteByte('{')
 	for i := 0; i < len(o); i += 2 {
 		name, optional := strings.CutSuffix(o[i].(string), ",omitempty")
@@ -35,9 +42,11 @@ func (o Object) MarshalJSON() ([]byte, error) {
 			out.WriteByte(',')
 		}
 		fmt.Fprintf(&out, "%q:", name)
-		if err := enc.Encode(value); err != nil {
+		b, err := Marshal(value)
+		if err != nil {
 			return nil, err
 		}
+		out.Write(b)
 	}
 	out.WriteByte('}')
 	return out.Bytes(), nil

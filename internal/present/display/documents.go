@@ -14,15 +14,6 @@ import (
 // Object is what -o json and -o yaml print.
 type Object = jsondoc.Object
 
-// Convert converts a list. An empty list becomes [] in a document, not null.
-func Convert[T, D any](all []T, to func(T) D) []D {
-	out := make([]D, 0, len(all))
-	for _, x := range all {
-		out = append(out, to(x))
-	}
-	return out
-}
-
 // TimeDoc is a time given in milliseconds since 1970.
 func TimeDoc[T int64 | uint64](ms T) string {
 	return time.UnixMilli(int64(ms)).UTC().Format(time.RFC3339Nano)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // SizeText writes a number of bytes for people.
@@ -175,7 +176,7 @@ func CompareNames(a, b string) int {
 
 // Alternatives writes names as "a", "b" or "c".
 func Alternatives(names []string) string {
-	return Enumeration(Convert(names, strconv.Quote), "or")
+	return Enumeration(topology.Convert(names, strconv.Quote), "or")
 }
 
 // Enumeration writes words with commas between them, and a conjunction before the last one.

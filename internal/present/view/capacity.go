@@ -49,7 +49,7 @@ func CapacityOf(t *topology.Topology, resp *adminv1.GetCapacityResponse) *Capaci
 
 func (v *Capacity) addNodes(t *topology.Topology) []display.Object {
 	v.nodes = display.NewTable("NODE", "ZONE", "STATE", ">CPU", ">DISK", ">OPS/S")
-	return display.Convert(v.GetNodes(), func(n *adminv1.CapacityNode) display.Object {
+	return topology.Convert(v.GetNodes(), func(n *adminv1.CapacityNode) display.Object {
 		name, state, zone := t.NodeName(n.GetIncarnation()), "spare", ""
 		switch {
 		case n.GetLeaving():
@@ -77,7 +77,7 @@ func (v *Capacity) addNodes(t *topology.Topology) []display.Object {
 
 // REQUIRES: addNodes was called.
 func (v *Capacity) addLaunching() []display.Object {
-	return display.Convert(v.GetLaunching(), func(p *topologyv1.Provision) display.Object {
+	return topology.Convert(v.GetLaunching(), func(p *topologyv1.Provision) display.Object {
 		state := clusterstate.ProvisionState(p.GetState()).String()
 		v.nodes.Add(p.GetNode(), p.GetZone(), "launching: "+state, "", "", "")
 		return display.Object{
@@ -89,7 +89,7 @@ func (v *Capacity) addLaunching() []display.Object {
 
 func (v *Capacity) addSignals(t *topology.Topology) []display.Object {
 	v.Signals = display.NewTable("LOAD", ">MEAN", ">HIGHEST", "ON", ">TARGET", ">NODES AT TARGET", ">ENOUGH")
-	return display.Convert(v.GetSignals(), func(s *adminv1.CapacitySignal) display.Object {
+	return topology.Convert(v.GetSignals(), func(s *adminv1.CapacitySignal) display.Object {
 		name, node, target := s.GetName(), "", "none"
 		if s.GetPeakNode() != 0 {
 			node = t.NodeName(s.GetPeakNode())

@@ -90,7 +90,7 @@ func (v *Cluster) Pick(keep func(*Node) bool) (out []*Node) {
 
 // NamesOf returns the names of the nodes that keep accepts.
 func (v *Cluster) NamesOf(keep func(*Node) bool) []string {
-	return display.Convert(v.Pick(keep), func(n *Node) string { return n.Name })
+	return topology.Convert(v.Pick(keep), func(n *Node) string { return n.Name })
 }
 
 func (v *Cluster) All() []*Node { return v.Pick(func(*Node) bool { return true }) }
@@ -234,7 +234,7 @@ func ClusterOf(resp *adminv1.GetClusterStatusResponse) (*Cluster, error) {
 	v := &Cluster{
 		Topology: t, Slots: t.SlotCounts(quorum.MaxN), Orchestrators: resp.GetOrchestrators(),
 		AnsweredBy: resp.GetAnsweredBy(), Controlled: resp.GetControlPlaneAvailable(),
-		Conditions: resp.GetConditions(), Losses: display.Convert(resp.GetLosses(), clusterstate.LossFromProto), heldBack: resp.GetHeldBack(),
+		Conditions: resp.GetConditions(), Losses: topology.Convert(resp.GetLosses(), clusterstate.LossFromProto), heldBack: resp.GetHeldBack(),
 	}
 	observed := map[uint64]*adminv1.ObservedNode{}
 	for _, o := range resp.GetNodes() {

@@ -81,12 +81,12 @@ func (v *Cluster) Assess() HealthDoc {
 	}
 	availability := v.Evaluator(func(*Node) bool { return true })
 	for _, c := range availability.Cuts() {
-		node, from := v.Topology.NodeName(c.Node), display.Convert(c.From, v.Topology.NodeName)
+		node, from := v.Topology.NodeName(c.Node), topology.Convert(c.From, v.Topology.NodeName)
 		slices.SortFunc(from, display.CompareNames)
 		d.Disconnected = append(d.Disconnected, display.Object{"node", node, "from", from})
 		d.remarks = append(d.remarks, fmt.Sprintf("node %s has no connection to %s", node, strings.Join(from, ", ")))
 	}
-	d.remarks = append(d.remarks, display.Convert(d.Links, LinkDoc.String)...)
+	d.remarks = append(d.remarks, topology.Convert(d.Links, LinkDoc.String)...)
 	for _, c := range v.Conditions {
 		if c.GetKind() == clusterstate.ConditionProvision {
 			d.Provisioner = strings.Split(c.GetText(), "\n")
@@ -246,7 +246,7 @@ func (d *HealthDoc) Advice() []string {
 			"kvctl ring plan shows the moves that correct this",
 			ns.SharingZones, display.Plural(ns.Vnodes, "vnode"))}
 	})
-	out = append(out, slices.Concat(display.Convert(d.Troubles[:min(len(d.Troubles), maxNamed)], troubleDoc.advice)...)...)
+	out = append(out, slices.Concat(topology.Convert(d.Troubles[:min(len(d.Troubles), maxNamed)], troubleDoc.advice)...)...)
 	if more := len(d.Troubles) - maxNamed; more > 0 {
 		out = append(out, display.Plural(more, "more namespace")+" like these: see kvctl health -o json")
 	}
@@ -267,7 +267,7 @@ func (d *HealthDoc) Advice() []string {
 	if d.AccessUnchecked {
 		out = append(out, "the setting access is not on, so every client with a certificate may do everything: see \"An existing cluster\" in docs/operate/access.md")
 	}
-	out = append(out, display.Convert(d.ExpiringProcesses, expiringProcessDoc.String)...)
-	return slices.Concat(out, display.Convert(d.ExpiringLogins, expiringDoc.String), display.Convert(d.LargePartitions, largePartitionDoc.String),
+	out = append(out, topology.Convert(d.ExpiringProcesses, expiringProcessDoc.String)...)
+	return slices.Concat(out, topology.Convert(d.ExpiringLogins, expiringDoc.String), topology.Convert(d.LargePartitions, largePartitionDoc.String),
 		d.BackupProblems, d.ControlProblems)
 }

@@ -141,7 +141,7 @@ func Alike(docs []NamespaceHealthDoc, say func(*NamespaceHealthDoc) []string) []
 			byText[text] = append(byText[text], docs[i].Name)
 		}
 	}
-	return display.Convert(texts, func(text string) string {
+	return topology.Convert(texts, func(text string) string {
 		names := byText[text]
 		switch {
 		case len(names) == 1:

@@ -61,7 +61,7 @@ func hottest(t *topology.Topology, title string, reports []*adminv1.GetHotKeysRe
 	keys := slices.SortedFunc(maps.Keys(sum), func(a, b hotKey) int {
 		return cmp.Or(cmp.Compare(sum[b].reads+sum[b].writes, sum[a].reads+sum[a].writes), strings.Compare(a.key, b.key))
 	})
-	return tab, display.Convert(keys[:min(limit, len(keys))], func(k hotKey) display.Object {
+	return tab, topology.Convert(keys[:min(limit, len(keys))], func(k hotKey) display.Object {
 		key, r, name := []byte(k.key), sum[k], namespaceName(t, k.namespace)
 		text, share := keyText(key), (r.reads+r.writes)/max(total, 1)
 		if int(k.bytes) > len(key) {

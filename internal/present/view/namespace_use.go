@@ -32,7 +32,7 @@ func sumUse(reports []*adminv1.NamespaceUse) []*adminv1.NamespaceUse {
 func BusiestNamespaces(t *topology.Topology, reports []*adminv1.NamespaceUse, limit int) (*display.Table, []display.Object) {
 	tab := display.NewTable("NAMESPACE", ">GETS/S", ">PUTS/S", ">SCANS/S", ">READ/S", ">WRITTEN/S", ">IN FLIGHT", ">REFUSED/S", ">SLOW", "SIZE")
 	sums := sumUse(reports)
-	return tab, display.Convert(sums[:min(limit, len(sums))], func(u *adminv1.NamespaceUse) display.Object {
+	return tab, topology.Convert(sums[:min(limit, len(sums))], func(u *adminv1.NamespaceUse) display.Object {
 		name, size := namespaceName(t, u.NamespaceId), ""
 		if ns := t.NamespaceByID(u.NamespaceId); ns != nil && ns.Limits.MaxBytes > 0 {
 			size = display.SizeText(u.SizeBytes) + " of " + display.SizeText(ns.Limits.MaxBytes)

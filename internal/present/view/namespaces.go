@@ -47,7 +47,7 @@ func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
 }
 
 func NamespaceDocs(t *topology.Topology) []display.Object {
-	return display.Convert(t.Namespaces, func(ns topology.Namespace) display.Object { return NamespaceDocIn(t, &ns) })
+	return topology.Convert(t.Namespaces, func(ns topology.Namespace) display.Object { return NamespaceDocIn(t, &ns) })
 }
 
 // NamespaceDocIn is NamespaceDoc with what depends on the cluster.

@@ -6,7 +6,7 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
-func (v *Cluster) NodeDocs() []display.Object { return display.Convert(v.All(), v.NodeDoc) }
+func (v *Cluster) NodeDocs() []display.Object { return topology.Convert(v.All(), v.NodeDoc) }
 
 func (v *Cluster) NodeDoc(n *Node) display.Object {
 	since := ""
@@ -21,7 +21,7 @@ func (v *Cluster) NodeDoc(n *Node) display.Object {
 		"health", n.HealthText(), "health_reason", n.reason,
 		"health_since", since, "gossip", n.Gossip, // "" where they are not known
 		"unreachable_by", v.UnreachableBy(n.Incarnation),
-		"checks", display.Convert(n.Checks, func(c *adminv1.HealthCheck) display.Object {
+		"checks", topology.Convert(n.Checks, func(c *adminv1.HealthCheck) display.Object {
 			return display.Object{"age_ms", c.GetAgeMs(), "took_ms", c.GetTookMs(), "passed", c.GetPassed(), "what", c.GetWhat()}
 		}),
 		"status", v.statusDoc(n),
@@ -41,19 +41,19 @@ func (v *Cluster) statusDoc(n *Node) any {
 		"operations_per_second", display.Number(OperationsPerSecond(st)),
 		"get", operationsDoc(st.GetGet()), "put", operationsDoc(st.GetPut()), "scan", operationsDoc(st.GetScan()),
 		"requests_in_flight", st.GetRequestsInFlight(), "write_backlog", st.GetWriteBacklog(),
-		"queues", display.Convert(st.GetQueues(), func(q *adminv1.QueueDepth) display.Object {
+		"queues", topology.Convert(st.GetQueues(), func(q *adminv1.QueueDepth) display.Object {
 			return display.Object{"name", q.GetName(), "depth", q.GetDepth(), "capacity", q.GetCapacity()} // 0 if it is bounded elsewhere
 		}),
 		"clock", display.Object{
 			"ok", st.GetClockOk(), "offset_ms", st.GetClockOffsetMs(), "opinions", st.GetClockOpinions(), "lead_ms", st.GetClockLeadMs(),
 			"problem", st.GetClockProblem(),
 		},
-		"hints", display.Convert(st.GetHints(), func(h *adminv1.HintBacklog) display.Object {
+		"hints", topology.Convert(st.GetHints(), func(h *adminv1.HintBacklog) display.Object {
 			return display.Object{
 				"for", v.Topology.NodeName(h.GetTarget()), "records", h.GetCount(), "size_bytes", h.GetBytes(), "oldest_at", display.TimeDoc(h.GetOldestMs()),
 			}
 		}),
-		"unreachable", display.Convert(st.GetUnreachable(), v.Topology.NodeName), "oldest_sync_ms", st.GetOldestSyncMs(),
+		"unreachable", topology.Convert(st.GetUnreachable(), v.Topology.NodeName), "oldest_sync_ms", st.GetOldestSyncMs(),
 	}
 }
 

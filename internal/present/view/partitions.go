@@ -22,7 +22,7 @@ func keyText(key []byte) string {
 
 // BusiestPartitions is HotKeys for partitions.
 func BusiestPartitions(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*display.Table, []display.Object) {
-	return hottest(t, "BUSIEST", display.Convert(reports, func(r *adminv1.GetHotKeysResponse) *adminv1.GetHotKeysResponse {
+	return hottest(t, "BUSIEST", topology.Convert(reports, func(r *adminv1.GetHotKeysResponse) *adminv1.GetHotKeysResponse {
 		listed := 0.0 // with scans, which count for no key
 		for _, p := range r.GetPartitions() {
 			listed += p.GetReadsPerSecond() + p.GetWritesPerSecond()
@@ -47,8 +47,8 @@ func largestOf(all []*adminv1.PartitionSize) []*adminv1.PartitionSize {
 // LargestPartitions returns the largest partitions that the nodes report, as a table and as documents.
 func LargestPartitions(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*display.Table, []display.Object) {
 	tab := display.NewTable("LARGEST", "NAMESPACE", ">RECORDS", ">SIZE", ">OF THE LIMIT")
-	all := largestOf(slices.Concat(display.Convert(reports, (*adminv1.GetHotKeysResponse).GetLargest)...))
-	return tab, display.Convert(all[:min(limit, len(all))], func(p *adminv1.PartitionSize) display.Object {
+	all := largestOf(slices.Concat(topology.Convert(reports, (*adminv1.GetHotKeysResponse).GetLargest)...))
+	return tab, topology.Convert(all[:min(limit, len(all))], func(p *adminv1.PartitionSize) display.Object {
 		name, share := namespaceName(t, p.GetNamespaceId()), float64(p.GetBytes())/float64(t.Settings.MaxPartitionBytes)
 		text := keyText(p.GetKey())
 		if ns := t.NamespaceByID(p.GetNamespaceId()); len(p.GetKey()) == 0 && ns != nil && ns.Partition.String() != "none" {

@@ -88,7 +88,7 @@ func groupSlow(requests []SlowRequest) []slowGroup {
 	causes := slices.SortedFunc(maps.Keys(byCause), func(a, b slowCause) int {
 		return cmp.Or(cmp.Compare(rank[a.cause], rank[b.cause]), cmp.Compare(lost[b], lost[a]), cmp.Compare(a.cause, b.cause), cmp.Compare(a.namespace, b.namespace), cmp.Compare(a.replica, b.replica))
 	})
-	return display.Convert(causes, func(c slowCause) slowGroup {
+	return topology.Convert(causes, func(c slowCause) slowGroup {
 		slices.SortStableFunc(byCause[c], func(a, b SlowRequest) int { return cmp.Compare(b.GetTookUs(), a.GetTookUs()) })
 		return slowGroup{c, byCause[c]}
 	})
@@ -173,7 +173,7 @@ func ReportSlow(t *topology.Topology, requests []SlowRequest, limit int) SlowRep
 	for i, g := range groups {
 		rows = append(rows, g.requests[:shown[i]]...)
 	}
-	report.Docs = display.Convert(rows, func(r SlowRequest) display.Object {
+	report.Docs = topology.Convert(rows, func(r SlowRequest) display.Object {
 		name, times, replica := namespaceName(t, r.GetNamespaceId()), r.times(), ""
 		where := times.Describe(r.took(), t.NodeName)
 		if r.GetFailure() != "" {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 )
 
@@ -48,7 +49,7 @@ func FetchTimeline(ctx context.Context, c *client.Client, r client.Receipt, kind
 
 // Doc is the timeline in the document of the request. It is complete if every replica has answered or failed.
 func (t Timeline) Doc() display.Object {
-	return display.Object{"trace,omitempty", display.Convert(t.Events, func(e client.Event) display.Object {
+	return display.Object{"trace,omitempty", topology.Convert(t.Events, func(e client.Event) display.Object {
 		return display.Object{
 			"at_ms", display.MillisDoc(e.At), "node", cmp.Or(e.Node, t.Receipt.Coordinator), "kind", strings.ReplaceAll(e.Kind, " ", "_"), "detail", e.Detail,
 		}
