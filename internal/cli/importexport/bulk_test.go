@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/xuri/excelize/v2"
+	"golang.org/x/text/encoding/unicode"
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
@@ -133,6 +134,47 @@ func testImportForPrograms(t *testing.T, f *clitest.Cluster) {
 	}
 }
 
+// A table gives the same records however it was saved, or stores nothing and names the flag that reads it.
+func TestImportAsSaved(t *testing.T) {
+	const clean = "key,value\nzoë,Łódź\nann,Rome\n"
+	inUTF16 := func(order unicode.Endianness, mark unicode.BOMPolicy) string {
+		text, err := unicode.UTF16(order, mark).NewEncoder().String(clean)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return text
+	}
+	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
+		for _, c := range []struct{ name, text, flag string }{
+			{"clean", clean, ""},
+			{"semicolons", strings.ReplaceAll(clean, ",", ";"), ""},
+			{"UTF-8 with a mark", "\ufeff" + clean, ""},
+			{"UTF-16LE with a mark", inUTF16(unicode.LittleEndian, unicode.UseBOM), ""},
+			{"UTF-16BE with a mark", inUTF16(unicode.BigEndian, unicode.UseBOM), ""},
+			{"blank rows", strings.ReplaceAll(clean, "\n", "\n\n,\n"), ""},
+			{"a title", "Customers\n" + clean, "--skip-lines 1"},
+			{"UTF-16LE without a mark", inUTF16(unicode.LittleEndian, unicode.IgnoreBOM), "--encoding utf-16le"},
+			{"UTF-16BE without a mark", inUTF16(unicode.BigEndian, unicode.IgnoreBOM), "--encoding utf-16be"},
+		} {
+			exported := func() string { return f.Run("export", "--format", "jsonl").Want(t, 0).Stdout }
+			args, flag := []string{"import", clitest.File(t, c.text)}, strings.Fields(c.flag)
+			if len(flag) > 0 {
+				f.Run(args...).Want(t, 2, flag...)
+				if got := exported(); got != "" {
+					t.Errorf("%s: the refused import stored %s", c.name, got)
+				}
+			}
+			f.Run(append(args, flag...)...).Want(t, 0, "2 keys stored")
+			for key, want := range map[string]string{"zoë": "Łódź", "ann": "Rome"} {
+				if got := f.Run("get", key).Want(t, 0).Stdout; got != want {
+					t.Errorf("%s: %s is %q, want %q", c.name, key, got, want)
+				}
+				f.Run("del", key).Want(t, 0)
+			}
+		}
+	})
+}
+
 // Files as people write them are imported without a flag, or the import says what it has not understood.
 func TestImportAsTyped(t *testing.T) {
 	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
@@ -147,6 +189,9 @@ func TestImportAsTyped(t *testing.T) {
 		}
 		f.Run("import", clitest.File(t, "Flags,\nkey,value\na,b\n")).Want(t, 2, "--skip-lines 1")
 		f.Run("get", "key").Want(t, 3)
+		f.Run("import", clitest.File(t, "// exported today\n[\n{\"key\": \"a\", \"value\": 1}\n]\n"), "--format", "json").Want(t, 2, "begins with a comment")
+		f.Run("import", clitest.File(t, `{"key": "a", "value": {"x": 1, "x": 2}}`), "--format", "json").Want(t, 0, "1 key stored")
+		f.Run("import", clitest.File(t, "id;price\na;12,5\nb;1 234,75\n"), "--header", "--value-as", "json-numbers").Want(t, 0, `line 3 has "1 234,75"`)
 		f.Run("import", clitest.File(t, "key,value\na,b\n"), "--header=false").Want(t, 0, "2 keys stored")
 		f.Run("import", clitest.File(t, "key,value\n")).Want(t, 0, "0 keys stored", "the input has no rows")
 		f.Run("import", clitest.File(t, "key\tvalue")).Want(t, 0, "0 keys stored", "the input has no rows")

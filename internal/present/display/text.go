@@ -9,10 +9,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/rivo/uniseg"
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 // SizeText writes a number of bytes for people.
@@ -102,7 +104,7 @@ func RateText(perSecond float64) string {
 }
 
 // CountText writes a number with commas between the thousands.
-func CountText[T int | int64 | uint64](n T) string { return parse.CountText(n) }
+func CountText[T int | int64 | uint64](n T) string { return humanize.Comma(int64(n)) }
 
 // Plural writes a number with its noun.
 func Plural[T int | int64 | uint64](n T, noun string) string { return parse.Plural(n, noun) }
@@ -174,7 +176,7 @@ func CompareNames(a, b string) int {
 
 // Alternatives writes names as "a", "b" or "c".
 func Alternatives(names []string) string {
-	return Enumeration(Convert(names, strconv.Quote), "or")
+	return Enumeration(topology.Convert(names, strconv.Quote), "or")
 }
 
 // Enumeration writes words with commas between them, and a conjunction before the last one.
