@@ -121,9 +121,11 @@ type Seams struct {
 	Backups func(name string) (backup.Target, error)
 	// CPU returns the share of its CPU that the process uses, since simulated processes share a real one.
 	CPU func() float64
-	// Level is the one that the node's status reports, so that it passes for an earlier version.
-	Level topology.Level
+	// Version is the highest cluster version that the node supports, so that it passes for another release.
+	Version topology.Version
 }
+
+func (s *Seams) version() topology.Version { return cmp.Or(s.Version, topology.MaxVersion) }
 
 // Defaults returns a configuration with every default filled in.
 func Defaults() Config {

@@ -84,6 +84,9 @@ func (n *Node) readDirectory() error {
 	if err != nil {
 		return err
 	}
+	if err := known.Version.CheckSupported(n.cfg.Seams.version()); err != nil {
+		return fmt.Errorf("the data directory %s is too new: %w", n.cfg.DataDir, err)
+	}
 	n.fence = replica.NewFence(known)
 	if n.seal, err = topocache.LoadSeal(n.store); err != nil {
 		return err
@@ -97,6 +100,9 @@ func (n *Node) readDirectory() error {
 
 // adopted tells the parts of the node about a new topology.
 func (n *Node) adopted(t *topology.Topology) {
+	if err := t.Version.CheckSupported(n.cfg.Seams.version()); err != nil {
+		n.cfg.Fatal(err)
+	}
 	n.clock.SetSlew(t.Settings.TimeAhead)
 	n.hints.SetBounds(replica.HintBounds{Bytes: t.Settings.MaxHintBytes, Count: uint64(t.Settings.MaxHints), Age: t.Settings.MaxHintAge})
 	n.guard.Follow(t)

@@ -82,7 +82,7 @@ func (r *registrar) register(ctx context.Context, id identity) (identity, *topol
 		ClusterId: id.ClusterID, Name: r.cfg.Name, Zone: r.cfg.Zone, Region: r.cfg.Region, Role: topologyv1.Role(r.cfg.role()),
 		Address: r.cfg.Advertise, AdminAddress: r.cfg.AdminAdvertise, GossipAddress: r.cfg.GossipAdvertise,
 		DataId: id.DataID, Incarnation: id.Incarnation, Boot: boots, BootId: r.bootID,
-		Access: r.dial.AccessStatus(), SupportsConditional: true, Level: uint32(topology.Supported), Found: r.found.Proto(),
+		Access: r.dial.AccessStatus(), SupportsConditional: true, Level: uint32(r.cfg.Seams.version()), Found: r.found.Proto(),
 	}
 	accept := func(response proto.Message) error {
 		t, err := topology.FromProto(response.(*adminv1.RegisterNodeResponse).GetTopology())
@@ -232,6 +232,10 @@ func (n *Node) keepRegistered(run context.Context) {
 			n.removed.Store(&reason)
 			n.cfg.Logger.Error("the orchestrators rejected this node", "reason", reason)
 			n.announce()
+			return
+		}
+		if kverror.AsError(err).Reason == kverror.ReasonOlderSoftware {
+			n.cfg.Fatal(err)
 			return
 		}
 		if isRejected(err) && reason != logged {

@@ -98,13 +98,12 @@ type Node struct {
 	namespaces []uint32
 
 	// The cluster: what was agreed, by which clock, and who may ask for what.
-	registrar   *registrar
-	fence       *replica.Fence
-	clock       *replica.Clock
-	topologies  *topocache.Cache
-	leader      leaderConn
-	levelRaiser levelRaiser
-	guard       *access.Guard
+	registrar  *registrar
+	fence      *replica.Fence
+	clock      *replica.Clock
+	topologies *topocache.Cache
+	leader     leaderConn
+	guard      *access.Guard
 	// wrongEpoch is the epoch for which the disk had another topology than the cluster agreed on, or 0.
 	wrongEpoch uint64
 
@@ -314,10 +313,10 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.coordinator = coordinator.New(coordinator.Config{
-		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full, Older: n.peers.Older,
+		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full,
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: stalled, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
-		RaiseLevel: n.raiseLevel, MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
+		MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored: n.store.Get, PartitionFull: n.partitions.Full,
 		Observer: &n.gateways.crossings,
@@ -541,6 +540,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.watchDisk(run) })
 	n.workers.Go(func() { n.sizeCaches(run) })
 	n.workers.Go(func() { n.keepRegistered(run) })
+	n.workers.Go(func() { n.reachMinVersion(run) })
 	if n.cfg.ReadyWhen == readyWhenCaughtUp {
 		n.workers.Go(func() { n.catchUp(run) })
 	}

@@ -28,7 +28,7 @@ func TestRedisAccess(t *testing.T) {
 	defer cancel()
 	n := uint32(1)
 	eventually(ctx, t, "a namespace", func() error {
-		_, err := control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: "orders", Settings: &adminv1.NamespaceSettings{N: &n, Conditional: new(true), OneRoundTrip: new(false)}})
+		_, err := control.CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: "orders", Settings: &adminv1.NamespaceSettings{N: &n, Conditional: new(true)}})
 		return err
 	})
 	const password = "correct horse"
@@ -169,7 +169,4 @@ func TestRedisAccess(t *testing.T) {
 	}
 	answers("-NOPERM", "subscribe", "news")
 	answers("-NOPERM", "pubsub", "channels")
-	if s, err := control.GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{}); err != nil || s.GetTopology().GetLevel() != 0 {
-		t.Errorf("after commands that were refused, the level of the cluster is %d: %v", s.GetTopology().GetLevel(), err)
-	}
 }

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -41,6 +40,9 @@ func (n *Node) servingState() (adminv1.NodeStatus_State, string) {
 			return adminv1.NodeStatus_STATE_STARTING, "waits for an orchestrator"
 		}
 		return adminv1.NodeStatus_STATE_STARTING, "waits for the ring to form"
+	}
+	if t.Version < topology.MinVersion {
+		return adminv1.NodeStatus_STATE_STARTING, awaitsVersion
 	}
 	if r := n.copyGuard.Refusal(); r != nil {
 		return r.State, r.Reason
@@ -111,7 +113,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		Queues: n.queues(), Corruptions: n.store.BitRot.Corruptions(),
 		SettingsHash: n.topologies.SettingsHash(), ProcessSettingsHash: n.processHash,
 		OldestSyncMs: uint64(n.store.Disk.OldestSync().Milliseconds()),
-		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(cmp.Or(n.cfg.Seams.Level, topology.Supported)), Links: n.links.Supervised(),
+		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(n.cfg.Seams.version()), Links: n.links.Supervised(),
 		Troubled: n.troubled(),
 	}
 	for namespace, bytes := range n.partitions.Large() {

@@ -48,7 +48,7 @@ func startSecureCluster(t testing.TB, files secure.TLSFiles, nodes int) *secureC
 		cfg.Name, cfg.DataDir, cfg.Peers = p.Name, filepath.Join(t.TempDir(), p.Name), peers
 		cfg.Listen, cfg.AdminListen, cfg.GossipListen, cfg.RaftListen = p.Address, p.AdminAddress, p.GossipAddress, p.RaftAddress
 		cfg.Bootstrap.FoundingNodes, cfg.Bootstrap.Vnodes, cfg.Bootstrap.Access = nodes, 16, "off"
-		cfg.Bootstrap.Settings.Database0 = "" // the cluster stays at the first level
+		cfg.Bootstrap.Settings.Database0 = ""
 		cfg.ElectionTimeout = 200 * time.Millisecond
 		cfg.TLS, cfg.GossipKey, cfg.Logger, cfg.Fatal = files, gossipKey, logger, fatal
 		o, err := orchestrator.Start(cfg)

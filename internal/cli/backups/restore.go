@@ -254,9 +254,6 @@ func restoredSettings(ns *backup.Namespace) (settings, feed, limits *adminv1.Nam
 		limits = &adminv1.NamespaceSettings{MaxBytes: &l.MaxBytes, Evict: &l.Evict, MaxRatePerNode: &l.MaxRatePerNode}
 	}
 	settings = view.SettingsLike(&was)
-	if was.GetConditional() && !was.GetOneRoundTrip() { // a restore must not keep the cluster from going back to an older version
-		settings.OneRoundTrip = new(false)
-	}
 	if was.GetProposerRegion() != "" {
 		settings.ProposerRegion = &was.ProposerRegion
 	}

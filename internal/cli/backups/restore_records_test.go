@@ -31,18 +31,6 @@ func TestRestoreAsConditional(t *testing.T) {
 	})
 }
 
-func TestRestoreKeepsRoundTrips(t *testing.T) {
-	clitest.Simulate(t, sharing(1), func(t *testing.T, c *clitest.Cluster) {
-		for _, setting := range []string{"off", "on"} {
-			dir := t.TempDir()
-			run(t, c, "namespace create "+setting+" --conditional --one-round-trip "+setting, "backup create "+dir, "restore "+dir+" --as copy"+setting+" -n "+setting)
-			if shown := c.Run("namespace", "show", "copy"+setting, "-o", "json").Want(t, 0).Stdout; strings.Contains(shown, `"one_round_trip": true`) != (setting == "on") {
-				t.Errorf("--one-round-trip was %s: %s", setting, shown)
-			}
-		}
-	})
-}
-
 func TestUnfitRecordsAreRefusedFirst(t *testing.T) {
 	clitest.Simulate(t, sharing(1), func(t *testing.T, c *clitest.Cluster) {
 		dir := t.TempDir()

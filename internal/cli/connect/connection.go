@@ -123,9 +123,6 @@ func (c *Connection) Invoke(ctx context.Context, method string, request, respons
 	if at, err := c.Resolve(); err == nil { // invoke returns the error
 		resolver.Await(ctx, at.Endpoints)
 	}
-	if err := c.refuseIgnored(ctx, request); err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	var noLeader error // of the last attempt

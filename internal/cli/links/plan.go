@@ -120,17 +120,12 @@ func (p *plan) peer(ctx context.Context, name string) (*side, error) {
 		}
 	}
 	p.peers = append(p.peers, peer)
-	return peer, cmp.Or(p.own.checkVersion(ctx), peer.checkVersion(ctx))
+	return peer, cmp.Or(p.own.checkOperator(ctx), peer.checkOperator(ctx))
 }
 
-// checkVersion also finds out whether the user may operate the cluster.
-func (s *side) checkVersion(ctx context.Context) error {
-	resp, err := s.Leader().GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
-	for _, n := range resp.GetNodes() {
-		if status := n.GetStatus(); status != nil && topology.Level(status.GetLevel()) < topology.LevelRegions {
-			err = kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "%s runs a version without links: upgrade it", status.GetName())
-		}
-	}
+// checkOperator returns an error unless the user may operate the cluster.
+func (s *side) checkOperator(ctx context.Context) error {
+	_, err := s.Leader().GetClusterStatus(ctx, &adminv1.GetClusterStatusRequest{})
 	return s.named(err)
 }
 

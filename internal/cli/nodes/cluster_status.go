@@ -89,6 +89,7 @@ func clusterDocOf(v *view.Cluster) display.Object {
 	t := v.Topology
 	return display.Object{
 		"cluster_id", t.ClusterID, "epoch", t.Epoch, "formed", t.Formed(), "founding_nodes", t.FoundingNodes, "vnodes", t.Vnodes,
+		"cluster_version", t.Version, "cluster_version_waits_for", v.VersionWaitsFor(),
 		"answered_by", v.AnsweredBy, "control_plane_available", v.Controlled,
 		"control_problems", v.ControlProblems(), "health", v.Assess().Status, // as in kvctl health
 		"conditions", topology.Convert(v.Conditions, func(c *topologyv1.Condition) display.Object {
@@ -123,7 +124,7 @@ func writeCluster(w io.Writer, v *view.Cluster) {
 	}
 	health := v.Assess()
 	display.Fields(w, append([]string{
-		"cluster", t.ClusterID, "epoch", topology.EpochString(t.Epoch), "ring", ring, "answered by", v.AnsweredBy, "health", health.Status,
+		"cluster", t.ClusterID, "cluster version", v.VersionText(), "epoch", topology.EpochString(t.Epoch), "ring", ring, "answered by", v.AnsweredBy, "health", health.Status,
 	}, versionsOf(v)...)...)
 	display.Paragraph(w, health.ControlProblems)
 	if len(v.Nodes) > 0 {
@@ -168,7 +169,7 @@ func versionsOf(v *view.Cluster) (out []string) {
 		if len(runs) > 1 {
 			text += ": " + strings.Join(runs[version], ", ")
 		}
-		out = append(out, "version", text)
+		out = append(out, "software", text)
 	}
 	return out
 }

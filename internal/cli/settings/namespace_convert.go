@@ -55,8 +55,8 @@ func (c *conversion) parse(cmd *cobra.Command, name string, others *adminv1.Upda
 		return false, terminal.Usagef("--force is only for --redis, --conditional and --partition")
 	case c.redis && r.Partition == "key":
 		return false, errRedisByKey
-	case converts && (set.N != nil || set.GetAutomaticN() || set.WriteQuorum != nil || set.ReadQuorum != nil || set.GetReadOnly() || set.OneRoundTrip != nil || set.ProposerRegion != nil):
-		return false, terminal.Usagef("a conversion cannot be combined with --n, --w, --r, --read-only, --one-round-trip or --proposer-region: run one command after the other")
+	case converts && (set.N != nil || set.GetAutomaticN() || set.WriteQuorum != nil || set.ReadQuorum != nil || set.GetReadOnly() || set.ProposerRegion != nil):
+		return false, terminal.Usagef("a conversion cannot be combined with --n, --w, --r, --read-only or --proposer-region: run one command after the other")
 	default:
 		return converts, nil
 	}

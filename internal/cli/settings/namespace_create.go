@@ -39,8 +39,7 @@ add --max-bytes SIZE --when-full evict; its feed then has no values.
 
 With --conditional alone, a write can depend on what is stored, and reads are linearizable. Each
 write is a round of consensus among the key's replicas, so W and R are always quorum. A round takes
-two round trips, or one while the key is busy. The latter is on once all processes support it, and
-older versions can then no longer join the cluster; --one-round-trip off prevents that.
+two round trips, or one while the key is busy.
 
 With --partition, keys that belong together share a vnode, so a scan of them asks only that one. In
 a conditional namespace, a transaction or script within a partition takes one round:

@@ -64,10 +64,8 @@ With --read-only, all writes are refused until --read-only=false. The command ne
 has slots, and compares the keys of all replicas. Once it has succeeded, a backup or export has
 every acknowledged write. Records still expire.
 
-With --one-round-trip on, a node that keeps writing a key or partition of a conditional namespace
-needs one round trip to the replicas instead of two. Older versions of Kvasir can then no longer
-join the cluster. With --proposer-region, the nodes of that region run all rounds while one of them
-is alive: choose the one where most writes come from.
+With --proposer-region, the nodes of that region run all rounds of a conditional namespace while one
+of them is alive: choose the one where most writes come from.
 
 With --max-bytes, writes that add data are refused at that size, until keys are deleted or expire.
 With --when-full evict the namespace is a cache instead: the records that were written longest ago
@@ -102,7 +100,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			if proto.Size(r.GetSettings()) == 0 {
 				return terminal.Usagef("no setting is given: want at least one of --redis, --conditional, --partition, --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
 					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values, --read-only, " +
-					"--one-round-trip, --proposer-region, --max-bytes, --when-full, --max-rate-per-node")
+					"--proposer-region, --max-bytes, --when-full, --max-rate-per-node")
 			}
 			resp, err := cluster.Leader().UpdateNamespace(cmd.Context(), r)
 			if err != nil {

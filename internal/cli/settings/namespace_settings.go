@@ -39,7 +39,6 @@ type namespaceFlags struct {
 
 	readOnly bool
 
-	oneRoundTrip   bool
 	proposerRegion string
 
 	maxBytes, maxRate uint64
@@ -67,7 +66,6 @@ func (f *namespaceFlags) add(cmd *cobra.Command) {
 		"requests for records that the audit logs of the nodes contain: off, writes or all")
 	l.Var(terminal.Parsed(&f.feed, "duration|off", parseFeed), "feed", "how long changes are kept for kvctl watch: 30m, 24h, 7d, or off")
 	l.BoolVar(&f.feedValues, "feed-values", true, "keep the values of changes; with --feed-values=false only their keys")
-	l.Var(terminal.OnOffFlag(&f.oneRoundTrip), "one-round-trip", "if conditional: on saves busy keys and partitions a round trip for each write")
 	l.Var(terminal.Parsed(&f.proposerRegion, "region|any", parseRegion), "proposer-region", "if conditional: the region whose nodes run the rounds")
 	l.Var(terminal.Parsed(&f.maxBytes, "size", parseMaxBytes), "max-bytes", "limit for its keys and values, without replicas: 500MiB, 10GiB; 0 for none")
 	l.Var(terminal.Parsed(&f.evict, "refuse|evict", parseWhenFull), "when-full", "at --max-bytes: refuse writes, or evict the records that were written longest ago")
@@ -137,7 +135,6 @@ func (f *namespaceFlags) settings(cmd *cobra.Command) *adminv1.NamespaceSettings
 		"feed":              func() { s.FeedMs = new(uint64(f.feed.Milliseconds())) },
 		"feed-values":       func() { s.FeedValues = &f.feedValues },
 		"read-only":         func() { s.ReadOnly = &f.readOnly },
-		"one-round-trip":    func() { s.OneRoundTrip = &f.oneRoundTrip },
 		"proposer-region":   func() { s.ProposerRegion = &f.proposerRegion },
 		"max-bytes":         func() { s.MaxBytes = &f.maxBytes },
 		"when-full":         func() { s.Evict = &f.evict },

@@ -149,7 +149,6 @@ func namespaceFields(ns *topology.Namespace, growth string) []string {
 	}
 	if ns.Conditional {
 		out = append(out, "conditional", "yes: a write can depend on what is stored (kvctl put --if-absent, kvctl incr)")
-		out = append(out, "one round trip", display.OnOff(ns.OneRoundTrip))
 	}
 	if ns.ProposerRegion != "" {
 		out = append(out, "proposer region", ns.ProposerRegion)

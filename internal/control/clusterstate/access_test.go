@@ -1,13 +1,13 @@
 package clusterstate_test
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
@@ -126,8 +126,7 @@ func withNamespaces(t *testing.T, names ...string) *cluster {
 func setMode(c *cluster, mode topology.AccessMode) {
 	next := c.state.Topology.Settings
 	next.Access = mode
-	all, _ := clusterstate.SettingsMutations(c.state.Topology.Settings, next)
-	c.must(all...)
+	c.must(clusterstate.SettingsMutation(next))
 }
 
 const (
@@ -316,71 +315,15 @@ func TestARollbackRestoresNoSecrets(t *testing.T) {
 	}
 }
 
-// Orchestrators of the first release ignore what they do not know of. After a return to that release
-// they apply the commands of today's log, and must count epochs, changes and versions of settings as
-// the others do.
-func TestTheFirstReleaseCountsAlike(t *testing.T) {
-	today := withNamespaces(t, "shop")
-	first := today.state
-	apply := func(cmd *topologyv1.Command) {
-		t.Helper()
-		next, _, err := today.state.Apply(cmd)
-		if err != nil {
-			t.Fatal(err)
-		}
-		old := proto.CloneOf(cmd)
-		old.Access = nil
-		for _, m := range old.Mutations {
-			if s := m.GetSetSettings(); s != nil {
-				s.Settings.Access, s.Settings.MaxTimeAheadMs, s.Settings.TimeAheadSinceMs, s.Settings.TimeAheadUntilMs = 0, 0, 0, 0
-			}
-		}
-		if first, _, err = first.Apply(old); err != nil {
-			t.Fatal(err)
-		}
-		today.state = next
-		a, b := today.state, first
-		if a.Topology.Epoch != b.Topology.Epoch || a.Topology.Settings.Version != b.Topology.Settings.Version || len(a.History) != len(b.History) || len(a.SettingsVersions) != len(b.SettingsVersions) {
-			t.Fatalf("%v leads to epoch %d and settings %d, in the first release to %d and %d", cmd, a.Topology.Epoch, a.Topology.Settings.Version, b.Topology.Epoch, b.Topology.Settings.Version)
-		}
-	}
-	change := func(edits ...*adminv1.AccessEdit) {
-		t.Helper()
-		u, err := today.state.UpdateAccess(&adminv1.ChangeAccessRequest{Edits: edits}, 1)
-		if err != nil {
-			t.Fatal(err)
-		}
-		apply(&topologyv1.Command{Change: &topologyv1.Change{}, Access: u.Change})
-	}
-	set := func(f func(*topology.Settings)) {
-		t.Helper()
-		next := today.state.Topology.Settings
-		f(&next)
-		all, version := clusterstate.SettingsMutations(today.state.Topology.Settings, next)
-		apply(&topologyv1.Command{Change: &topologyv1.Change{}, Mutations: all, Access: today.state.Topology.Access.FullChange()})
-		if got := today.state.Topology.Settings; got.Version != version || got.Access != next.Access || got.MaxHints != next.MaxHints {
-			t.Errorf("the settings are %+v, want version %d of %+v", got, version, next)
-		}
-	}
-	change(addTo(ofUser("alice")), grant(ofUser("alice"), read, "shop"))
-	set(func(s *topology.Settings) { s.Access = topology.AccessOn })
-	set(func(s *topology.Settings) { s.Access, s.MaxHints = topology.AccessWarn, 5 })
-	set(func(s *topology.Settings) { s.MaxHints = 6 })
-	set(func(s *topology.Settings) { s.TimeAhead.Until = 7 })
-	set(func(s *topology.Settings) { s.MaxTimeAhead = time.Hour })
-	set(func(*topology.Settings) {})
-	change(forget(ofUser("alice")))
-	set(func(s *topology.Settings) { s.Access = topology.AccessOff })
-	apply(&topologyv1.Command{Change: &topologyv1.Change{}, Mutations: []*topologyv1.Mutation{drop(today.state.Topology.Namespace("shop").ID)}})
-}
-
-// Before rights are checked, all orchestrators agree on all users again.
+// Stored Raft logs have such changes.
 func TestWholeAccessReplacesEverything(t *testing.T) {
 	c, other := formed(t), formed(t)
 	c.edit(addTo(ofUser("alice")), addTo(ofRole("r")))
 	other.edit(addTo(ofUser("mallory")), addTo(ofRole("s")), revokeCertificate("x", "y"))
 	for _, want := range []*topology.Access{c.state.Topology.Access, nil} {
-		cmd := &topologyv1.Command{Change: &topologyv1.Change{What: "on"}, Access: want.FullChange()}
+		whole := topology.Nobody.ChangeTo(cmp.Or(want, topology.Nobody))
+		whole.Whole, whole.Revoked = true, &topologyv1.RevokedCertificates{}
+		cmd := &topologyv1.Command{Change: &topologyv1.Change{What: "on"}, Access: whole}
 		next, _, err := other.state.Apply(cmd)
 		if err != nil {
 			t.Fatal(err)

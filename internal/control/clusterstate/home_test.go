@@ -60,8 +60,7 @@ func TestHomeAndDatabase0(t *testing.T) {
 	c.edit(addTo(ofUser("old")), grant(ofUser("old"), read|write, "default"), addTo(ofUser("admin")), grant(ofUser("admin"), read|write, "*"))
 	next := c.state.Topology.Settings
 	next.Database0 = "redis"
-	all, _ := clusterstate.SettingsMutations(c.state.Topology.Settings, next)
-	c.must(all...)
+	c.must(clusterstate.SettingsMutation(next))
 	c.edit(addTo(ofUser("new")), grant(ofUser("new"), read|write, "*"), addTo(ofUser("shop")), grant(ofUser("shop"), read, "shop"), addTo(ofUser("idle")))
 	for user, home := range map[string]string{"old": "default", "admin": "default", "new": "redis", "shop": "shop", "idle": "redis"} {
 		if got := c.state.Topology.Home(user); got != home {

@@ -106,7 +106,7 @@ func (d *draft) updateNamespace(u *topologyv1.UpdateNamespace) error {
 	case ns.Feed.On():
 		ns.Feed.Since, ns.Feed.FromCreation = d.Topology.Epoch, false
 	}
-	// Older orchestrators drop NChoice, from their commands and from their state. All orchestrators must count the same epochs, so
+	// Orchestrators of the previous release drop NChoice. All orchestrators must count the same epochs, so
 	// NChoice changes only together with another field: see NamespaceMutations.
 	choice := cmp.Or(ns.NChoice, old.NChoice)
 	ns.NChoice = old.NChoice

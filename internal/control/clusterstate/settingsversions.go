@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -35,32 +33,9 @@ func (d *draft) setSettings(pb *topologyv1.SetSettings) {
 	d.changed, d.settings = true, true
 }
 
-// SettingsMutations returns the mutations that change the settings from one state to another, and the
-// version of the result.
-//
-// Orchestrators of earlier releases do not know some settings: the first release did not know access,
-// and each may lack some of topologyv1.Settings.values. If nothing else changes, they see two equal
-// states and do not raise the epoch, so after a return to that release the orchestrators would count
-// epochs differently. Therefore another setting changes first, and changes back in the same epoch.
-func SettingsMutations(from, to topology.Settings) (all []*topologyv1.Mutation, version uint64) {
-	set := func(s topology.Settings) {
-		all = append(all, &topologyv1.Mutation{Kind: &topologyv1.Mutation_SetSettings{SetSettings: &topologyv1.SetSettings{Settings: s.Proto()}}})
-	}
-	to.Version = from.Version
-	if to == from {
-		set(to)
-		return all, from.Version
-	}
-	other := to
-	other.Access, other.MaxTimeAhead, other.TimeAhead = from.Access, from.MaxTimeAhead, from.TimeAhead
-	known := other.Proto()
-	known.Values = from.Proto().GetValues()
-	if proto.Equal(known, from.Proto()) {
-		other.MaxHints++
-		set(other)
-	}
-	set(to)
-	return all, from.Version + uint64(len(all))
+// SettingsMutation returns the mutation that replaces the settings.
+func SettingsMutation(to topology.Settings) *topologyv1.Mutation {
+	return &topologyv1.Mutation{Kind: &topologyv1.Mutation_SetSettings{SetSettings: &topologyv1.SetSettings{Settings: to.Proto()}}}
 }
 
 // keepSettings keeps the settings in use as a version.

@@ -106,8 +106,8 @@ func (s *State) Apply(cmd *topologyv1.Command) (*State, Result, error) {
 	if c := cmd.GetAccess(); c != nil {
 		d.changeAccess(c, cmd.GetChange())
 	}
-	if level := topology.Level(cmd.GetLevel()); level > next.Topology.Level {
-		next.Topology.Level, d.changed = level, true
+	if version := topology.Version(cmd.GetLevel()); version > next.Topology.Version {
+		next.Topology.Version, d.changed = version, true
 	}
 	d.followLayout()
 	if !d.changed {
@@ -149,7 +149,7 @@ func foundFrom(cmd *topologyv1.Command) (*State, Result, error) {
 			Epoch:         1,
 			Vnodes:        f.GetVnodes(),
 			FoundingNodes: int(f.GetFoundingNodes()),
-			Level:         topology.Level(cmd.GetLevel()),
+			Version:       topology.Version(cmd.GetLevel()),
 			Settings:      topology.SettingsFromProto(f.GetSettings()),
 		},
 		nextIncarnation: 1,

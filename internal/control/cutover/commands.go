@@ -20,7 +20,7 @@ type command struct{ *topologyv1.Command }
 
 // newCommand begins a command about a namespace. Unless what is "", it gets an entry in the history.
 func newCommand(s *clusterstate.State, name, what string) command {
-	cmd := &topologyv1.Command{ExpectEpoch: s.Topology.Epoch, Level: uint32(topology.LevelCopier)}
+	cmd := &topologyv1.Command{ExpectEpoch: s.Topology.Epoch}
 	if what != "" {
 		cmd.Change = &topologyv1.Change{Subject: "namespace", Name: name, What: what}
 	}
@@ -99,12 +99,14 @@ func Convert(s *clusterstate.State, r *adminv1.ConvertNamespaceRequest) (*topolo
 		return nil, wanted, topology.Refuse(topology.Precondition, topology.ReasonCannotConvert,
 			fmt.Sprintf("namespace %s is being changed: try again when that has ended (see kvctl operation ls)", name), "namespace", name)
 	}
+	if err := t.NeedVersion(topology.VersionConversions, "a conversion"); err != nil {
+		return nil, wanted, err
+	}
 	op := clusterstate.Operation{
 		Kind: clusterstate.KindConvert, Title: fmt.Sprintf("convert namespace %s from %s to %s", name, old.KindText(), wanted.KindText()),
 		Namespace: old.ID, FromFeed: old.Feed, TargetFeed: wanted.Feed, TotalBytes: r.GetTotalBytes(),
 	}
 	cmd := newCommand(s, name, "begun: "+op.Title).create(t.NewReplacement(&old, &wanted))
-	cmd.Level = uint32(topology.LevelPinned)
 	old.Feed = old.Feed.ForCopier()
 	start := &topologyv1.Mutation_StartOperation{StartOperation: &topologyv1.StartOperation{Operation: op.Proto()}}
 	return cmd.update(old).with(&topologyv1.Mutation{Kind: start}).Command, wanted, nil

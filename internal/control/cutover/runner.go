@@ -171,7 +171,7 @@ func (r *Runner) Run(ctx context.Context) {
 	for tick := time.Tick(superviseInterval); ctx.Err() == nil; {
 		var keys []jobKey
 		changed, s := r.cfg.Changed(), r.cfg.State()
-		leads := s != nil && s.Topology.Level >= topology.LevelCopier && r.cfg.Leads()
+		leads := s != nil && r.cfg.Leads()
 		if leads {
 			keys = wanted(s)
 		}

@@ -70,9 +70,6 @@ func (s controlService) ChangeAccess(ctx context.Context, r *adminv1.ChangeAcces
 	t := state.Topology
 	var behind []string
 	if !r.GetDryRun() && u.Change != nil {
-		if old := s.o.olderProcesses(ctx, t); len(old) > 0 {
-			return nil, errOlderProcesses(old)
-		}
 		a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 			var err error
 			t = state.Topology
@@ -189,8 +186,7 @@ func (obs *observation) failedSince(began time.Time) bool {
 	return obs.verdict.state == topologyv1.NodeHealth_STATE_UNHEALTHY && n > 0 && obs.checks[n-1].began.After(began) && !obs.checks[n-1].passed
 }
 
-// census is what the processes of a cluster report about checking who may do what. A process that does
-// not answer reports nil.
+// census has the status of each process of a cluster, or nil if it does not answer.
 type census struct {
 	nodes         map[string]*adminv1.NodeStatus
 	orchestrators map[string]*adminv1.OrchestratorStatus
@@ -218,59 +214,6 @@ func (o *Orchestrator) askOrchestrators(ctx context.Context, patience time.Durat
 	return out
 }
 
-// olderProcesses returns the names of the processes whose version does not check who may do what. It asks
-// nodes only if one of them seemed to be older when it was last probed.
-func (o *Orchestrator) olderProcesses(ctx context.Context, t *topology.Topology) []string {
-	c := census{nodes: map[string]*adminv1.NodeStatus{}, orchestrators: o.askOrchestrators(ctx, statusTimeout)}
-	for _, n := range running(t) {
-		c.nodes[n.Name] = o.health.of(n.Incarnation).status
-	}
-	if len(c.older()) == 0 {
-		return nil
-	}
-	return o.takeCensus(ctx, t, reachTimeout).older()
-}
-
-// older returns the names of the processes that answer and are of an older version.
-func (c census) older() (names []string) {
-	for name, s := range c.nodes {
-		if s != nil && s.GetAccess() == nil {
-			names = append(names, name)
-		}
-	}
-	for name, s := range c.orchestrators {
-		if s != nil && s.GetAccess() == nil {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
-func errOlderProcesses(names []string) error {
-	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-		"users and rights cannot change yet: %s would not know of them, being of an older version; upgrade all nodes and orchestrators first", strings.Join(names, ", "))
-}
-
-// allSupportConditional returns an error if a process is of a version without conditional namespaces, or of an unknown one:
-// it would take the records of such a namespace for damaged.
-func (o *Orchestrator) allSupportConditional(ctx context.Context) error {
-	t := o.machine.topology()
-	if t == nil {
-		return noLeader()
-	}
-	if slices.ContainsFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Conditional }) {
-		return nil // all did when the first one was created, and RegisterNode has let no other node in since
-	}
-	return o.allSupport(ctx, t, "conditional namespaces need", processStatus.GetSupportsConditional)
-}
-
-// processStatus is the status of a node or an orchestrator.
-type processStatus interface {
-	GetSupportsConditional() bool
-	GetLevel() uint32
-}
-
 // patienceOf returns how long the leader waits for a process without whose answer it has to refuse a request. That is half of
 // the caller's remaining time, because the change itself needs time, too.
 func patienceOf(ctx context.Context) time.Duration {
@@ -280,68 +223,6 @@ func patienceOf(ctx context.Context) time.Duration {
 	return applyTimeout
 }
 
-// allSupport returns an error unless every process is known to support something. A process that does not answer counts with
-// the version that it last had, so that a change need not wait for a machine that is down. If that version is unknown or too old,
-// the process may only be slow, or have been upgraded since. It is then asked again, for as long as the caller allows.
-func (o *Orchestrator) allSupport(ctx context.Context, t *topology.Topology, what string, supports func(processStatus) bool) error {
-	check := func(patience time.Duration) error {
-		c := o.takeCensus(ctx, t, patience)
-		for _, n := range running(t) {
-			if last := o.health.of(n.Incarnation).status; c.nodes[n.Name] == nil && supports(last) {
-				c.nodes[n.Name] = last
-			}
-		}
-		for name, status := range c.orchestrators {
-			stored, _ := o.lastStatus.Load(name)
-			if last, _ := stored.(*adminv1.OrchestratorStatus); status == nil && supports(last) {
-				c.orchestrators[name] = last
-			}
-		}
-		return c.allSupport(what, supports)
-	}
-	err := check(min(reachTimeout, patienceOf(ctx)))
-	if isNoAnswer(err) {
-		err = check(patienceOf(ctx))
-	}
-	return err
-}
-
-func isNoAnswer(err error) bool {
-	return err != nil && kverror.AsError(err).Reason == kverror.ReasonNoAnswer
-}
-
-// allSupport returns an error that names the processes that do not support something, or do not answer. what is the begin of a
-// sentence that says what needs them to.
-func (c census) allSupport(what string, supports func(processStatus) bool) error {
-	var older, silent []string
-	check := func(name string, answers bool, s processStatus) {
-		switch {
-		case !answers:
-			silent = append(silent, name)
-		case !supports(s):
-			older = append(older, name)
-		}
-	}
-	for name, s := range c.nodes {
-		check(name, s != nil, s)
-	}
-	for name, s := range c.orchestrators {
-		check(name, s != nil, s)
-	}
-	slices.Sort(older)
-	slices.Sort(silent)
-	switch {
-	case len(older) > 0:
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-			"%s newer software on every node and orchestrator: upgrade %s first", what, strings.Join(older, ", "))
-	case len(silent) > 0:
-		return kverror.Errorf(codes.Unavailable, kverror.ReasonNoAnswer,
-			"%s did not answer in time, so nothing was changed (the first use of this feature needs the version of every process; see kvctl cluster status)", strings.Join(silent, ", ")).
-			With("silent", strings.Join(silent, ","))
-	}
-	return nil
-}
-
 // lockedOut says for each process that the others would refuse if rights were checked, or that is not
 // known to be all right, what to do about it. cluster is the one that the certificate of the leader names.
 func (c census) lockedOut(cluster string) (out []string) {
@@ -349,8 +230,6 @@ func (c census) lockedOut(cluster string) (out []string) {
 		switch {
 		case !answers:
 			out = append(out, fmt.Sprintf("%s %s does not answer: start it%s", kind, name, remove))
-		case s == nil:
-			out = append(out, fmt.Sprintf("%s %s is of an older version: upgrade it", kind, name))
 		case s.GetNotAProcess() != "":
 			out = append(out, fmt.Sprintf("%s %s would be taken for a user: %s", kind, name, s.GetNotAProcess()))
 		case s.GetCluster() != cluster:
@@ -370,13 +249,7 @@ func (c census) lockedOut(cluster string) (out []string) {
 // checkMode returns an error if the setting access must not change to a mode because some processes are
 // not ready for it.
 func (o *Orchestrator) checkMode(ctx context.Context, t *topology.Topology, next topology.AccessMode) error {
-	if next == t.Settings.Access || next == topology.AccessOff {
-		return nil
-	}
-	if next == topology.AccessWarn {
-		if old := o.takeCensus(ctx, t, reachTimeout).older(); len(old) > 0 {
-			return errOlderProcesses(old)
-		}
+	if next == t.Settings.Access || next != topology.AccessOn {
 		return nil
 	}
 	c := o.takeCensus(ctx, t, patienceOf(ctx))

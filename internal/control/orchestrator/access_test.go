@@ -108,24 +108,19 @@ func TestWhoWouldBeLockedOut(t *testing.T) {
 	fine := &adminv1.AccessStatus{Cluster: "shop"}
 	c := census{
 		nodes: map[string]*adminv1.NodeStatus{
-			"n1": {Access: fine}, "n2": nil, "n3": {}, "n4": {Access: &adminv1.AccessStatus{NotAProcess: "its certificate has no URI"}},
+			"n1": {Access: fine}, "n2": nil, "n4": {Access: &adminv1.AccessStatus{NotAProcess: "its certificate has no URI"}},
 			"n5": {Access: &adminv1.AccessStatus{Cluster: "other"}},
 		},
-		orchestrators: map[string]*adminv1.OrchestratorStatus{"o1": {Access: fine}, "o2": nil, "o3": {}},
+		orchestrators: map[string]*adminv1.OrchestratorStatus{"o1": {Access: fine}, "o2": nil},
 	}
 	want := []string{
 		"node n2 does not answer: start it, or remove it with kvctl node decommission",
-		"node n3 is of an older version: upgrade it",
 		"node n4 would be taken for a user: its certificate has no URI",
 		`node n5 would be taken for a user: its certificate names cluster "other", and that of the orchestrators' leader "shop"`,
 		"orchestrator o2 does not answer: start it",
-		"orchestrator o3 is of an older version: upgrade it",
 	}
 	if got := c.lockedOut("shop"); !slices.Equal(got, want) {
 		t.Errorf("%q\nwant %q", got, want)
-	}
-	if got := c.older(); !slices.Equal(got, []string{"n3", "o3"}) {
-		t.Errorf("older are %q", got)
 	}
 	ready := census{nodes: map[string]*adminv1.NodeStatus{"n1": {Access: fine}}, orchestrators: map[string]*adminv1.OrchestratorStatus{"o1": {Access: fine}}}
 	if out := ready.lockedOut("shop"); len(out) > 0 {
@@ -170,11 +165,10 @@ func TestWhoMayTurnAccessOn(t *testing.T) {
 	}
 }
 
-// With the setting, all users are agreed on again: see Access.Whole.
 func TestSettingAccess(t *testing.T) {
 	s, _ := ringOf(t, 3)
 	s, u := update(t, s, &adminv1.UpdateSettingsRequest{Values: map[string]string{"access": "warn"}})
-	if v := s.SettingsInUse(); !u.cmd.GetAccess().GetWhole() || v.What != "access off → warn" || v.Settings != u.after.Settings || v.Settings.Access != topology.AccessWarn {
+	if v := s.SettingsInUse(); v.What != "access off → warn" || v.Settings != u.after.Settings || v.Settings.Access != topology.AccessWarn {
 		t.Errorf("%v leads to %+v, want %+v", u.cmd, v, u.after)
 	}
 	s, u = update(t, s, &adminv1.UpdateSettingsRequest{RollbackTo: 1})

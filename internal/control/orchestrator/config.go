@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,6 +73,9 @@ type Config struct {
 	// ElectionTimeout is the least time that an orchestrator waits for its leader before it starts
 	// an election. Default 1 s.
 	ElectionTimeout time.Duration `yaml:"election_timeout" help:"least time without a leader before an election"`
+	// HoldVersion, unless it is 0, keeps the version of the cluster from rising above it. It is a setting of the process, because
+	// the leader of the previous release could not take it as one of the cluster.
+	HoldVersion int `yaml:"hold_version,omitempty" help:"keep the cluster at this version during an upgrade, so that you can go back; 0: raise it once every process supports a higher one"`
 	// Provision configures what launches and ends nodes. Default nothing: the orchestrators only
 	// recommend.
 	Provision provision.Config `yaml:"provisioner"`
@@ -119,7 +123,11 @@ type Seams struct {
 	WallClock func() int64
 	// BootClock is boottime.Now.
 	BootClock func() time.Duration
+	// Version is the highest cluster version that the orchestrator supports, so that it passes for another release.
+	Version topology.Version
 }
+
+func (s *Seams) version() topology.Version { return cmp.Or(s.Version, topology.MaxVersion) }
 
 // Defaults returns a configuration with every default filled in.
 func Defaults() Config {
@@ -222,6 +230,9 @@ func (c *Config) Validate() error {
 	}
 	if c.ElectionTimeout < 50*time.Millisecond || c.ElectionTimeout > time.Minute {
 		bad("election_timeout", fmt.Errorf("%s: want 50ms to 1m", c.ElectionTimeout))
+	}
+	if c.HoldVersion != 0 && c.HoldVersion < int(topology.MinVersion) {
+		bad("hold_version", fmt.Errorf("%d: want %d or more, or 0 to hold none", c.HoldVersion, topology.MinVersion))
 	}
 	if err := c.Provision.Validate(); err != nil {
 		errs = append(errs, err)

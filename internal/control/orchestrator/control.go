@@ -75,13 +75,10 @@ func (o *Orchestrator) change(ctx context.Context, decide func(*clusterstate.Sta
 	}
 	for tries := 0; ; tries++ {
 		s := o.machine.state.Load()
-		if s == nil {
+		if s == nil || s.Topology.Version < topology.MinVersion { // the first command of a leader changes both
 			return applied{}, noLeader()
 		}
 		cmd, err := decide(s)
-		if err == nil {
-			err = o.allHaveLevel(ctx, s.Topology, cmd)
-		}
 		if err != nil {
 			return applied{}, err
 		}

@@ -42,7 +42,7 @@ func (s controlService) ConvertNamespace(ctx context.Context, r *adminv1.Convert
 	var wanted topology.Namespace
 	state, err := unlessNil(ctx, s.o.changeFor, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		if cmd, wanted, err = cutover.Convert(state, r); err == nil && r.GetDryRun() {
-			return nil, s.o.allHaveLevel(ctx, state.Topology, cmd)
+			return nil, nil
 		}
 		return cmd, err
 	})

@@ -24,6 +24,8 @@ func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topology
 		return &topologyv1.Command{Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_Recover{Recover: &topologyv1.Recover{State: cfg.Recovery.Proto()}}}}}, nil
 	case s == nil:
 		return found(cfg, newID)
+	case s.Topology.Version < topology.MinVersion:
+		return raiseVersion(s.Topology, topology.MinVersion), nil
 	case !slices.Equal(s.Topology.Orchestrators, orchestrators(cfg)):
 		return setOrchestrators(s.Topology, cfg), nil
 	case s.Topology.Access == nil && cfg.Bootstrap.Administrator != "":
@@ -40,7 +42,7 @@ func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topology
 	}
 	v.grace = grace(s, v)
 	for _, loop := range []func(*clusterstate.State, view) *topologyv1.Command{
-		noteHealth, noteConditions, noteProvisions, correctSettings, keepTime, changeCopies, stopGrowth, unblock, changeRing, recoverNodes, joinSpares, growNamespaces, rebalance,
+		noteHealth, noteConditions, noteProvisions, correctSettings, keepTime, chainRounds, changeCopies, stopGrowth, unblock, changeRing, recoverNodes, joinSpares, growNamespaces, rebalance,
 	} {
 		if cmd := loop(s, v); cmd != nil {
 			return cmd, nil
@@ -60,22 +62,13 @@ func found(cfg *Config, id string) (*topologyv1.Command, error) {
 		return nil, err
 	}
 	return &topologyv1.Command{
-		Level:  max(uint32(settings.Level()), foundingLevel(&topology.Topology{Settings: settings})),
+		Level:  uint32(cfg.Seams.version()),
 		Change: &topologyv1.Change{Subject: "cluster", Name: id, What: fmt.Sprintf("founded with %d vnodes, ring forms with %d nodes", cfg.Bootstrap.Vnodes, cfg.Bootstrap.FoundingNodes)},
 		Mutations: []*topologyv1.Mutation{{Kind: &topologyv1.Mutation_Found{Found: &topologyv1.Found{
 			ClusterId: id, Vnodes: uint32(cfg.Bootstrap.Vnodes), FoundingNodes: uint32(cfg.Bootstrap.FoundingNodes),
 			Settings: settings.Proto(),
 		}}}},
 	}, nil
-}
-
-// foundingLevel returns the level that the first namespaces need. The cluster has it from its founding, so that no older node registers
-// before the ring forms.
-func foundingLevel(t *topology.Topology) (level uint32) {
-	for _, ns := range t.FoundingNamespaces(topology.DefaultN) {
-		level = max(level, levelOf(&ns))
-	}
-	return level
 }
 
 // orchestrators returns the configured orchestrators as the topology lists them.
@@ -112,9 +105,7 @@ func formRing(t *topology.Topology, nodes []*topology.Node) (*topologyv1.Command
 		ns.NChoice = t.DefaultNChoice(&ns)
 		mutations = append(mutations, &topologyv1.Mutation{Kind: &topologyv1.Mutation_CreateNamespace{CreateNamespace: &topologyv1.CreateNamespace{Namespace: ns.Proto()}}})
 	}
-	cmd := command(t, "ring", "", fmt.Sprintf("formed: %d vnodes on %d nodes, namespace default with N=%d", t.Vnodes, len(nodes), n), mutations...)
-	cmd.Level = foundingLevel(t) // the settings may have changed since the founding
-	return cmd, nil
+	return command(t, "ring", "", fmt.Sprintf("formed: %d vnodes on %d nodes, namespace default with N=%d", t.Vnodes, len(nodes), n), mutations...), nil
 }
 
 // widen returns a ring whose vnodes have at least width slots on the given nodes. New slots are
@@ -147,7 +138,6 @@ func createNamespace(s *clusterstate.State, name string, set topology.NamespaceS
 		return nil, nil, err
 	}
 	cmd := command(t, "namespace", name, "created: "+ns.Describe())
-	cmd.Level = levelOf(&ns)
 	if len(t.Ring[0].Slots) < ns.N {
 		if changing(s) {
 			return nil, nil, kverror.Errorf(codes.FailedPrecondition, "RING_CHANGING", "N=%d needs more slots than the vnodes have, and the ring is changing: try again when that has ended (see kvctl operation ls)", ns.N)
@@ -162,23 +152,6 @@ func createNamespace(s *clusterstate.State, name string, set topology.NamespaceS
 		CreateNamespace: &topologyv1.CreateNamespace{Namespace: ns.Proto()},
 	}})
 	return cmd, warnings, nil
-}
-
-// levelOf returns the level that the settings of a namespace need.
-func levelOf(ns *topology.Namespace) uint32 {
-	switch {
-	case ns.Limits != topology.Limits{}:
-		return uint32(topology.LevelLimits)
-	case ns.OneRoundTrip || ns.ProposerRegion != "":
-		return uint32(topology.LevelChains)
-	case ns.ReadOnly:
-		return uint32(topology.LevelReadOnly)
-	case ns.Partition.Groups():
-		return uint32(topology.LevelPartitions)
-	case ns.Feed.On():
-		return uint32(topology.LevelFeed)
-	}
-	return 0
 }
 
 // updateNamespace returns the command that changes a namespace. Another N, and most changes of
@@ -204,7 +177,6 @@ func updateNamespace(t *topology.Topology, name string, set topology.NamespaceSe
 		changes = append(changes, fmt.Sprintf("N stays %d", ns.N))
 	}
 	cmd := command(t, "namespace", name, "set: "+cmp.Or(strings.Join(changes, ", "), "as before"), clusterstate.NamespaceMutations(old, &ns)...)
-	cmd.Level = levelOf(&ns)
 	op := operationTo(&ns, &wanted)
 	if op == nil {
 		return cmd, warnings, nil
@@ -232,6 +204,18 @@ func operationTo(ns, wanted *topology.Namespace) *topologyv1.Operation {
 		return nil
 	}
 	return op
+}
+
+// chainRounds returns the command that sets OneRoundTrip in a conditional namespace which the previous release has left without it.
+func chainRounds(s *clusterstate.State, _ view) *topologyv1.Command {
+	t := s.Topology
+	i := slices.IndexFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Conditional && !ns.OneRoundTrip })
+	if i < 0 || changing(s) {
+		return nil
+	}
+	chained := t.Namespaces[i]
+	chained.OneRoundTrip = true
+	return command(t, "namespace", chained.Name, "busy keys now take one round trip for a write", clusterstate.NamespaceMutations(&t.Namespaces[i], &chained)...)
 }
 
 // dropNamespace returns the command that drops a namespace.

@@ -250,9 +250,6 @@ func TestBootstrapSettings(t *testing.T) {
 	if err != nil || s != want {
 		t.Errorf("%+v, %v", s, err)
 	}
-	if cmd, err := found(new(Defaults()), "id"); cmd.GetLevel() != uint32(topology.LevelChains) {
-		t.Errorf("the cluster is founded at level %d, and admits nodes that cannot serve its database 0: %v", cmd.GetLevel(), err)
-	}
 	b.Settings.AutoScalingGroup, b.Settings.Join, b.Settings.Rebalance.Policy = group(3, 12), topology.JoinManual, topology.RebalanceAuto
 	if s, err = cfg.firstSettings(); err != nil || s.AutoScalingGroup != topology.DefaultGroup() || s.JoinsAuto() || s.Rebalance.Policy != topology.RebalanceAuto {
 		t.Errorf("%+v, %v", s, err)

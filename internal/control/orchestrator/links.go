@@ -63,7 +63,6 @@ func changeLinks(s *clusterstate.State, r *adminv1.ChangeLinksRequest) (*topolog
 	if len(next.Links) == 0 {
 		return cmd, nil
 	}
-	cmd.Level = uint32(topology.LevelRegions)
 	return cmd, addLinksNamespace(s, cmd)
 }
 

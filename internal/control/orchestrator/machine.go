@@ -17,6 +17,9 @@ import (
 type machine struct {
 	state  atomic.Pointer[clusterstate.State] // nil until the cluster is founded
 	recent topology.Recent
+	// supported is the highest cluster version that may be applied. fatal ends the process.
+	supported topology.Version
+	fatal     func(error)
 	changes
 }
 
@@ -62,10 +65,24 @@ func (m *machine) Apply(_ uint64, command []byte) any {
 		return applied{err: fmt.Errorf("a command in the log cannot be decoded: %w", err)}
 	}
 	next, result, err := m.state.Load().Apply(&cmd)
-	if err == nil {
-		m.set(next)
+	if err != nil {
+		return applied{next, result, err}
 	}
-	return applied{next, result, err}
+	if err := next.Topology.Version.CheckSupported(m.supported); err != nil {
+		m.fatal(err)
+		return applied{err: err}
+	}
+	m.set(next)
+	return applied{next, result, nil}
+}
+
+// checkCommand is raftgroup.Config.CheckCommand. Apply reports commands that cannot be decoded.
+func (m *machine) checkCommand(command []byte) error {
+	var cmd topologyv1.Command
+	if proto.Unmarshal(command, &cmd) != nil {
+		return nil
+	}
+	return topology.Version(cmd.GetLevel()).CheckSupported(m.supported)
 }
 
 // Snapshot implements raftgroup.StateMachine.
@@ -89,6 +106,9 @@ func (m *machine) Restore(snapshot []byte) error {
 	}
 	s, err := clusterstate.StateFromProto(&pb)
 	if err != nil {
+		return err
+	}
+	if err := s.Topology.Version.CheckSupported(m.supported); err != nil {
 		return err
 	}
 	m.set(s)

@@ -220,7 +220,7 @@ func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
 		out.Feed = new(time.Duration(min(pb.GetFeedMs(), uint64(2*topology.MaxFeed.Milliseconds()))) * time.Millisecond)
 	}
 	out.Conditional, out.Partition, out.FeedValues, out.ReadOnly = pb.Conditional, pb.Partition, pb.FeedValues, pb.ReadOnly
-	out.OneRoundTrip, out.ProposerRegion = pb.OneRoundTrip, pb.ProposerRegion
+	out.ProposerRegion = pb.ProposerRegion
 	out.MaxBytes, out.Evict, out.MaxRatePerNode = pb.MaxBytes, pb.Evict, pb.MaxRatePerNode
 	out.AutomaticN = pb.GetAutomaticN()
 	return out
@@ -244,11 +244,6 @@ func (o *Orchestrator) changeNamespace(ctx context.Context, decide func(*cluster
 }
 
 func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNamespaceRequest) (*adminv1.CreateNamespaceResponse, error) {
-	if r.GetSettings().GetConditional() {
-		if err := s.o.allSupportConditional(ctx); err != nil {
-			return nil, err
-		}
-	}
 	var warnings []string
 	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
 		set := settings(r.GetSettings())
@@ -256,16 +251,7 @@ func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNa
 		if set.Feed == nil && !isCache && state.Topology.Settings.Backup.Archives(r.GetName()) {
 			set.Feed = new(topology.ArchiveFeed)
 		}
-		var noChains error
-		if r.GetSettings().GetConditional() && set.OneRoundTrip == nil {
-			noChains = s.o.allHaveLevel(ctx, state.Topology, &topologyv1.Command{Level: uint32(topology.LevelChains)})
-			set.OneRoundTrip = new(noChains == nil)
-		}
 		cmd, warnings, err = createNamespace(state, r.GetName(), set)
-		if isNoAnswer(noChains) {
-			warnings = append(warnings, fmt.Sprintf("%s did not answer in time, so writes take two round trips: later, run kvctl namespace set %s --one-round-trip on",
-				kverror.AsError(noChains).Details["silent"], r.GetName()))
-		}
 		return cmd, err
 	})
 	if err != nil {

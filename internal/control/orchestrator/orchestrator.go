@@ -57,8 +57,6 @@ type Orchestrator struct {
 	positions *witness.Keeper
 	reported  reported
 	gossip    *gossip.Gossip
-	// lastStatus has the *adminv1.OrchestratorStatus that each other orchestrator has answered last, by name.
-	lastStatus sync.Map
 
 	listener, adminListener net.Listener
 	server                  *grpc.Server
@@ -100,7 +98,7 @@ func Start(cfg Config) (*Orchestrator, error) {
 	cfg.Seams.setDefaults(security)
 	o := &Orchestrator{
 		cfg: cfg, transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger}, started: time.Now(),
-		machine: new(machine), stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
+		machine: &machine{supported: cfg.Seams.version(), fatal: cfg.Fatal}, stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	self, _ := cfg.Self()
 	o.transport.Ports = &port.Set{
@@ -195,6 +193,7 @@ func (o *Orchestrator) open(run context.Context) error {
 	self, _ := o.cfg.Self()
 	o.workers.Go(func() { o.transport.Security.FindExposure(run, o.listener, self.Address) })
 	o.workers.Go(func() { o.lead(run) })
+	o.workers.Go(func() { o.keepVersion(run) })
 	o.workers.Go(func() { o.startGossipAndProbes(run) })
 	o.workers.Go(func() { o.backups.run(run) })
 	o.workers.Go(func() { o.archive.run(run) })
@@ -223,7 +222,7 @@ func (o *Orchestrator) openRaft() error {
 	o.raft, err = raftgroup.Open(raftgroup.Config{
 		Name: o.cfg.Name, Servers: servers, Group: group, FS: o.cfg.Seams.FS, Dir: o.cfg.DataDir, Streams: streams,
 		HeartbeatTimeout: o.cfg.ElectionTimeout, ElectionTimeout: o.cfg.ElectionTimeout, LeaderLease: o.cfg.ElectionTimeout / 2,
-		Logger: o.cfg.Logger, Fatal: o.cfg.Fatal,
+		Logger: o.cfg.Logger, Fatal: o.cfg.Fatal, CheckCommand: o.machine.checkCommand,
 	}, o.machine)
 	if errors.Is(err, raftgroup.ErrOtherGroup) {
 		return fmt.Errorf("recover: %s belongs to an orchestrator of another generation: give this one an empty data_dir, and make sure that the other one is not started again: %w", o.cfg.DataDir, err)

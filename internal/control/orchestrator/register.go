@@ -38,17 +38,9 @@ func (s controlService) RegisterNode(ctx context.Context, r *adminv1.RegisterNod
 	}
 	a, err := s.o.change(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 		t := state.Topology
-		if t.Settings.Access == topology.AccessOn && r.GetAccess() == nil {
+		if topology.Version(r.GetLevel()) < t.Version {
 			return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-				"node %s is of an older version that does not check who may do what, and access is on: upgrade it, or run kvctl config set access off first", r.GetName())
-		}
-		if i := slices.IndexFunc(t.Namespaces, func(ns topology.Namespace) bool { return ns.Conditional }); i >= 0 && !r.GetSupportsConditional() {
-			return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-				"node %s is of an older version that does not support conditional namespaces, such as %s: upgrade it", r.GetName(), t.Namespaces[i].Name)
-		}
-		if topology.Level(r.GetLevel()) < t.Level {
-			return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-				"node %s is of an older version that does not understand all that the cluster uses: upgrade it", r.GetName())
+				"the cluster has version %d, and node %s supports versions up to %d: upgrade it", t.Version, r.GetName(), r.GetLevel())
 		}
 		// Provisioners know only zones.
 		if n.Region = r.GetRegion(); t.Settings.Regions != "" {
@@ -70,14 +62,8 @@ func (s controlService) RegisterNode(ctx context.Context, r *adminv1.RegisterNod
 		if err := nameFree(t, n, health); err != nil {
 			return nil, err
 		}
-		cmd := command(t, "node", r.GetName(), registration(t, n),
-			&topologyv1.Mutation{Kind: &topologyv1.Mutation_Register{Register: &topologyv1.Register{
-				Node: n, Boot: r.GetBoot(), BootId: r.GetBootId(),
-			}}})
-		if n.Region != "" { // older orchestrators would not store it
-			cmd.Level = uint32(topology.LevelRegions)
-		}
-		return cmd, nil
+		register := &topologyv1.Register{Node: n, Boot: r.GetBoot(), BootId: r.GetBootId()}
+		return command(t, "node", r.GetName(), registration(t, n), &topologyv1.Mutation{Kind: &topologyv1.Mutation_Register{Register: register}}), nil
 	})
 	if err != nil {
 		return nil, err

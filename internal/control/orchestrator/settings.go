@@ -35,11 +35,7 @@ func (s controlService) UpdateSettings(ctx context.Context, r *adminv1.UpdateSet
 	if err := keepsOut(state.Topology, u.after.Settings.Access, access.From(ctx)); err != nil {
 		return nil, err
 	}
-	if r.GetDryRun() {
-		if err := s.o.allHaveLevel(ctx, state.Topology, u.cmd); err != nil {
-			return nil, err
-		}
-	} else {
+	if !r.GetDryRun() {
 		a, err := s.o.changeFor(ctx, func(state *clusterstate.State) (*topologyv1.Command, error) {
 			cmd, err := decide(state)
 			if err == nil {
@@ -81,20 +77,21 @@ func updateSettings(s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (se
 	if u.warnings, err = t.CheckSettings(next); err != nil {
 		return u, badSettings(err)
 	}
+	if next.RedisValueBytes != 0 {
+		if err := t.NeedVersion(topology.VersionConversions, topology.KeyRedisValueBytes); err != nil {
+			return u, err
+		}
+	}
 	if next.Regions != t.Settings.Regions && changing(s) {
 		return u, kverror.Errorf(codes.FailedPrecondition, "RING_CHANGING", "regions cannot change during an operation: see kvctl operation ls")
 	}
 	what := topology.DescribeChanges(topology.DiffSettings(t.Settings, next))
 	u.after = u.before
-	mutations, version := clusterstate.SettingsMutations(t.Settings, next)
-	if next.Version = version; next != t.Settings {
+	if next.Version = t.Settings.Version; next != t.Settings {
 		u.after = clusterstate.SettingsVersion{Settings: next, What: back + what}
+		u.after.Settings.Version++
 	}
-	u.cmd = command(t, subjectSettings, "", back+what, mutations...)
-	u.cmd.Level = uint32(next.Level())
-	if t.Settings.Access == topology.AccessOff && next.Access != topology.AccessOff {
-		u.cmd.Access = t.Access.FullChange()
-	}
+	u.cmd = command(t, subjectSettings, "", back+what, clusterstate.SettingsMutation(next))
 	return u, nil
 }
 

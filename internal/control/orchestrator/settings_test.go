@@ -7,7 +7,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -33,49 +32,6 @@ func TestTargetOfBackups(t *testing.T) {
 		_, err := updateSettings(s, &adminv1.UpdateSettingsRequest{Values: map[string]string{"backup.target": target}})
 		if (err == nil) != ok || err != nil && !strings.Contains(err.Error(), "want a path that begins with /") {
 			t.Errorf("%s: error = %v", target, err)
-		}
-	}
-}
-
-// A setting that some processes would ignore waits until they are upgraded.
-func TestSettingsNeedTheirLevel(t *testing.T) {
-	supports := func(p processStatus) bool { return p.GetLevel() >= uint32(topology.LevelFields) }
-	c := census{
-		nodes:         map[string]*adminv1.NodeStatus{"node1": {Level: uint32(topology.Supported)}},
-		orchestrators: map[string]*adminv1.OrchestratorStatus{"orch1": {Level: uint32(topology.Supported)}},
-	}
-	if err := c.allSupport("this needs", supports); err != nil {
-		t.Errorf("with processes of this version: %v", err)
-	}
-	c.nodes["node2"] = nil
-	if err := c.allSupport("this needs", supports); err == nil || !strings.Contains(err.Error(), "node2 did not answer in time") {
-		t.Errorf("with a silent node: %v", err)
-	}
-	c.orchestrators["orch2"] = &adminv1.OrchestratorStatus{}
-	if err := c.allSupport("this needs", supports); err == nil || !strings.Contains(err.Error(), "upgrade orch2 first") {
-		t.Errorf("with an older orchestrator: %v", err)
-	}
-}
-
-// A setting raises the level, whether the cluster is founded with it or gets it later.
-func TestSettingsRaiseTheLevel(t *testing.T) {
-	for _, c := range []struct {
-		values map[string]string
-		want   topology.Level
-	}{
-		{map[string]string{"join": "auto"}, topology.LevelFirst},
-		{map[string]string{"backup.target": "/mnt/backups", "backup.every": "1h", "backup.continuous": "on"}, topology.LevelFeed},
-	} {
-		s, _ := ringOf(t, 3)
-		_, u := update(t, s, &adminv1.UpdateSettingsRequest{Values: c.values})
-		cfg := Defaults()
-		cfg.Bootstrap.Settings = u.after.Settings
-		founding, err := found(&cfg, "id")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if founding.GetLevel() != uint32(c.want) || u.cmd.GetLevel() != uint32(c.want) {
-			t.Errorf("%v: level %d at the founding and %d later, want %d", c.values, founding.GetLevel(), u.cmd.GetLevel(), c.want)
 		}
 	}
 }

@@ -61,7 +61,6 @@ func (o *Orchestrator) observe(ctx context.Context, p Peer) *adminv1.ObservedOrc
 	resp, err := adminv1.NewStatusServiceClient(cc).GetOrchestratorStatus(ctx, &adminv1.GetOrchestratorStatusRequest{})
 	if err == nil {
 		out.Reachable, out.Status = true, resp.GetStatus()
-		o.lastStatus.Store(p.Name, resp.GetStatus())
 	}
 	return out
 }
@@ -81,7 +80,7 @@ func (o *Orchestrator) status() *adminv1.OrchestratorStatus {
 	s := &adminv1.OrchestratorStatus{
 		Name: o.cfg.Name, RaftState: r.State, Leader: r.Leader, Term: r.Term, AppliedIndex: r.Applied,
 		UptimeMs: uint64(time.Since(o.started).Milliseconds()), Software: o.cfg.Software,
-		Access: o.transport.AccessStatus(), SupportsConditional: true, Level: uint32(topology.Supported),
+		Access: o.transport.AccessStatus(), SupportsConditional: true, Level: uint32(o.cfg.Seams.version()), HeldVersion: uint32(o.cfg.HoldVersion),
 	}
 	if err := o.refusal(); err != nil {
 		s.Refusal = kverror.AsError(err).Message

@@ -61,7 +61,6 @@ func keepTime(s *clusterstate.State, v view) *topologyv1.Command {
 	}
 	next := t.Settings
 	next.TimeAhead = hlc.SlewFrom(from.wall, by.Milliseconds())
-	mutations, _ := clusterstate.SettingsMutations(t.Settings, next)
 	return command(t, subjectSettings, "", fmt.Sprintf("the nodes' clocks were set back: the cluster's time continues %s ahead of them, and meets them at %s",
-		by.Round(time.Second), time.UnixMilli(next.TimeAhead.Until).UTC().Format(time.RFC3339)), mutations...)
+		by.Round(time.Second), time.UnixMilli(next.TimeAhead.Until).UTC().Format(time.RFC3339)), clusterstate.SettingsMutation(next))
 }

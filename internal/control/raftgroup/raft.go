@@ -122,6 +122,11 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 	if cfg.Group != "" && cfg.Group != group {
 		return nil, fmt.Errorf("the store is of group %q, not %q: %w", group, cfg.Group, ErrOtherGroup)
 	}
+	if cfg.CheckCommand != nil {
+		if err := s.checkCommands(cfg.CheckCommand); err != nil {
+			return nil, err
+		}
+	}
 	if found.restore {
 		if err := sm.Restore(found.snapshot); err != nil {
 			return nil, fmt.Errorf("restoring the newest snapshot: %w", err)

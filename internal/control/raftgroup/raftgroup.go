@@ -83,6 +83,9 @@ type Config struct {
 	// snapshot, for followers that are a little behind. Default 4096.
 	TrailingLogs uint64
 
+	// CheckCommand, unless it is nil, gets each stored command before the server starts. Its error refuses the store.
+	CheckCommand func(command []byte) error
+
 	// Logger is nil for none.
 	Logger *slog.Logger
 	// Fatal is called when a write to the store has failed, because what is on disk is unknown after that. It

@@ -490,3 +490,22 @@ func (s *store) group() (string, error) {
 	}
 	return string(value), err
 }
+
+// checkCommands returns the first error that check returns for a command in the log.
+func (s *store) checkCommands(check func(command []byte) error) error {
+	first, err := s.FirstIndex()
+	if err != nil {
+		return err
+	}
+	last, err := s.LastIndex()
+	for index := max(first, 1); err == nil && index <= last; index++ {
+		var entry raft.Log
+		switch err = s.GetLog(index, &entry); {
+		case errors.Is(err, raft.ErrLogNotFound): // a snapshot has taken its place
+			err = nil
+		case err == nil && entry.Type == raft.LogCommand:
+			err = check(entry.Data)
+		}
+	}
+	return err
+}

@@ -40,12 +40,9 @@ func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes
 	}
 	var wrote bool
 	if c.Verb == Commit || c.Verb == Run {
-		tx := &Tx{rows: rows, version: version, verb: c.Verb, readOnly: c.ReadOnly}
-		if c.Verb == Run {
-			tx.askLock = s.found.MayLock
-		}
+		tx := &Tx{rows: rows, version: version, verb: c.Verb, readOnly: c.ReadOnly, mayLock: c.Verb == Run && s.found.MayLock}
 		o, wrote = tx.run(c, replyBytes)
-		if (o.Verdict == TooLarge || tx.longReply) && tx.mayLock() {
+		if (o.Verdict == TooLarge || tx.longReply) && tx.mayLock {
 			return Outcome{Verdict: NeedsLock}
 		}
 	} else {
@@ -82,7 +79,7 @@ func (s *State) Try(c *Change, version record.Version) (Outcome, record.Record) 
 // recall returns the outcome of an earlier attempt, or RequestForgotten. It reports false if there was none. A program that only
 // reads is noted if it was large, and runs again if it is not found.
 func (s *State) recall(c *Change) (_ Outcome, known bool) {
-	if c.ReadOnly && (c.ID == 0 || s.found.MayLock == nil) {
+	if c.ReadOnly && (c.ID == 0 || !s.found.MayLock) {
 		return Outcome{}, false
 	}
 	ledger, replies := s.rec.Ledger, s.replies

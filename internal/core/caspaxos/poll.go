@@ -112,8 +112,8 @@ type Found struct {
 	Earlier func(*Change) record.Record
 	// Enough, unless it is nil, reports whether the round has worked for so long that further changes are postponed.
 	Enough func() bool
-	// MayLock, unless it is nil, reports whether a program that exceeds the limits of a round may get the verdict NeedsLock.
-	MayLock func() bool
+	// MayLock is set if a program that exceeds the limits of a round may get the verdict NeedsLock.
+	MayLock bool
 }
 
 // certificate returns the greatest GC certificate of all replies. All replicas held equal records up to it,

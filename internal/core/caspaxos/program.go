@@ -25,17 +25,8 @@ type Tx struct {
 	ended Outcome
 	// longReply is set if the program was declined for its reply.
 	longReply bool
-	// askLock is Found.MayLock until it was asked, and canLock its answer.
-	askLock func() bool
-	canLock bool
-}
-
-// mayLock reports whether the program may run again as a large one.
-func (tx *Tx) mayLock() bool {
-	if tx.askLock != nil {
-		tx.canLock, tx.askLock = tx.askLock(), nil
-	}
-	return tx.canLock
+	// mayLock is set if the program may run again as a large one.
+	mayLock bool
 }
 
 // End ends the program with a verdict, unless it has ended before.
@@ -71,7 +62,7 @@ func (tx *Tx) Apply(c *Change) (o Outcome, ok bool) {
 	o.Present, o.Version = row.present(), row.rec.Written()
 	if o.Verdict, o.Number = row.apply(c, tx.version, row.at); row.found.NoRoom != 0 && o.Verdict == row.found.NoRoom {
 		tx.ended.Verdict = o.Verdict
-	} else if tx.used.add(c, original, row); tx.used.exceeds(tx.verb) || tx.used.bloats() && tx.mayLock() && o.Verdict == Applied {
+	} else if tx.used.add(c, original, row); tx.used.exceeds(tx.verb) || tx.used.bloats() && tx.mayLock && o.Verdict == Applied {
 		tx.ended.Verdict = TooLarge
 	}
 	return o, tx.ended.Verdict == 0

@@ -27,7 +27,7 @@ func TestAHeadStopsGrowingWhileRoundsFail(t *testing.T) {
 func TestManySmallWritesTakeTheLock(t *testing.T) {
 	for size, locker := range map[int]int{12 << 20: -1, 1 << 20: 0} {
 		r := newRound(record.Record{}, true)
-		r.Found.MayLock = func() bool { return true }
+		r.Found.MayLock = true
 		run := caspaxos.Change{Verb: caspaxos.Run, Transaction: record.Transaction{ID: 1, Since: 1}, Program: func(tx *caspaxos.Tx) (caspaxos.Verdict, []byte) {
 			for i := range 12 << 20 / size {
 				tx.Apply(&caspaxos.Change{Key: []byte{byte(i)}, Verb: caspaxos.Put, Value: make([]byte, size), MaxValue: 16 << 20})

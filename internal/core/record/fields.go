@@ -10,8 +10,7 @@ import (
 // copies them with the rest. So a new one needs no new format, only a number and a case in checkField. Numbers are never reused. A write
 // makes a new record, without the fields of the previous one, unless it copies them.
 //
-// A record with fields has format 2. Write it only where Topology.Level is LevelFields or more, and let the command that switches your
-// feature on ask for that level.
+// A record with fields has format 2.
 type Fields []byte
 
 const (

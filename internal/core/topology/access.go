@@ -294,15 +294,6 @@ func (a *Access) ChangeTo(next *Access) *topologyv1.AccessChange {
 	return c
 }
 
-// FullChange returns the change that leads to a from whatever there was before. The orchestrators agree on
-// it before rights are checked: one that ran an older version in between may have lost some users.
-func (a *Access) FullChange() *topologyv1.AccessChange {
-	a = cmp.Or(a, Nobody)
-	c := Nobody.ChangeTo(a)
-	c.Whole, c.Revoked = true, &topologyv1.RevokedCertificates{Certificates: Convert(a.revoked, RevokedCertificate.Proto)}
-	return c
-}
-
 // Patched returns what a change makes of a, which may be nil. It shares no memory with the change.
 func (a *Access) Patched(c *topologyv1.AccessChange) *Access {
 	users, roles := Convert(c.GetUsers(), UserFromProto), Convert(c.GetRoles(), AccessRoleFromProto)

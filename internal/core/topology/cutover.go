@@ -80,7 +80,7 @@ func (ns *Namespace) Lineage() uint32 { return cmp.Or(ns.Origin, ns.ID) }
 
 // Replacement returns the namespace that is being filled to replace another one, or nil.
 func (t *Topology) Replacement(id uint32) *Namespace {
-	if i := slices.IndexFunc(t.Namespaces, func(ns Namespace) bool { return ns.Replaces == id }); i >= 0 && t.Level >= LevelCopier {
+	if i := slices.IndexFunc(t.Namespaces, func(ns Namespace) bool { return ns.Replaces == id }); i >= 0 {
 		return &t.Namespaces[i]
 	}
 	return nil
@@ -167,7 +167,8 @@ func (t *Topology) Converted(name string, conditional bool, rule string) (Namesp
 	if err := (NamespaceSettings{Partition: new(cmp.Or(rule, old.Partition.String()))}).applyTo(&kind); err != nil {
 		return kind, err
 	}
-	kind.Conditional, kind.OneRoundTrip = old.Conditional || conditional, old.OneRoundTrip || !old.Conditional && conditional
+	kind.Conditional = old.Conditional || conditional
+	kind.OneRoundTrip = kind.Conditional
 	ns, why := old.WithKindOf(&kind), ""
 	switch {
 	case ns.Conditional == old.Conditional && ns.Partition == old.Partition:

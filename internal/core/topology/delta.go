@@ -22,7 +22,7 @@ var ErrOtherBase = errors.New("the difference was not made for the topology that
 // begins.
 func Diff(old, next *Topology) *topologyv1.TopologyDelta {
 	if old == nil || old.ClusterID != next.ClusterID || old.Epoch >= next.Epoch || old.Vnodes != next.Vnodes || old.Recovery != next.Recovery ||
-		old.FoundingNodes != next.FoundingNodes || old.Level != next.Level || len(old.Ring) != len(next.Ring) || !slices.Equal(old.Links, next.Links) ||
+		old.FoundingNodes != next.FoundingNodes || old.Version != next.Version || len(old.Ring) != len(next.Ring) || !slices.Equal(old.Links, next.Links) ||
 		len(next.Orchestrators) == 0 && len(old.Orchestrators) > 0 || next.Access == nil && old.Access != nil || next.Partial != old.Partial {
 		return nil
 	}

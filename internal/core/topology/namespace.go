@@ -73,8 +73,9 @@ type Namespace struct {
 	Layout quorum.Layout
 	// ReadOnly: writes of clients and links are refused. Repair and expiry continue.
 	ReadOnly bool
-	// OneRoundTrip: the rounds of a conditional namespace may be chained. ProposerRegion is for Topology.Proposers.
-	OneRoundTrip   bool
+	// OneRoundTrip is set in conditional namespaces. Nodes of the previous release chain their rounds only then.
+	OneRoundTrip bool
+	// ProposerRegion is for Topology.Proposers.
 	ProposerRegion string
 	Limits         Limits
 	// Cutover is its stage while it is being replaced. Replaces is the namespace whose name it takes once it is filled, or 0.
@@ -209,8 +210,7 @@ type NamespaceSettings struct {
 	Feed       *time.Duration
 	FeedValues *bool
 	ReadOnly   *bool
-	// OneRoundTrip and ProposerRegion are only for conditional namespaces.
-	OneRoundTrip   *bool
+	// ProposerRegion is only for conditional namespaces.
 	ProposerRegion *string
 	// These are the fields of Limits.
 	MaxBytes, MaxRatePerNode *uint64
@@ -241,6 +241,7 @@ func (t *Topology) NewNamespace(name string, set NamespaceSettings) (ns Namespac
 		ns.NChoice = t.DefaultNChoice(&ns)
 	}
 	ns.Conditional = set.Conditional != nil && *set.Conditional
+	ns.OneRoundTrip = ns.Conditional
 	if err := set.applyTo(&ns); err != nil {
 		return ns, nil, err
 	}
@@ -459,7 +460,6 @@ func (set NamespaceSettings) applyTo(ns *Namespace) error {
 	assign(&ns.TTL, set.TTL)
 	assign(&ns.Audit, set.Audit)
 	assign(&ns.ReadOnly, set.ReadOnly)
-	assign(&ns.OneRoundTrip, set.OneRoundTrip)
 	assign(&ns.ProposerRegion, set.ProposerRegion)
 	set.applyToLimits(&ns.Limits)
 	if err := set.applyToFeed(&ns.Feed); err != nil {

@@ -16,7 +16,6 @@ func (ns *Namespace) Describe() string {
 // Unusual returns a phrase for each setting, apart from N, that differs from its default.
 func (ns *Namespace) Unusual() []string {
 	usual := defaultsOf(ns.Name, ns.N)
-	usual.OneRoundTrip = ns.OneRoundTrip // its default depends on the cluster
 	return ns.ChangesFrom(&usual)
 }
 
@@ -43,7 +42,6 @@ func (ns *Namespace) phrases() []string {
 		either(ns.Conditional, "conditional", "not conditional"),
 		"partition rule " + ns.Partition.String(),
 		either(ns.ReadOnly, "read-only", "writable"),
-		either(ns.OneRoundTrip, "writes in one round trip", "writes in two round trips"),
 		either(ns.ProposerRegion != "", "region "+ns.ProposerRegion+" proposes", "any region proposes"),
 		ns.Limits.SizeText(),
 		ns.Limits.RateText(),

@@ -9,7 +9,7 @@ import (
 
 // HasPartitions reports whether a namespace has a partition rule, so that vnodes may differ widely in size and load.
 func (t *Topology) HasPartitions() bool {
-	return t.Level >= LevelPartitions && slices.ContainsFunc(t.Namespaces, func(ns Namespace) bool { return ns.Partition.Groups() })
+	return slices.ContainsFunc(t.Namespaces, func(ns Namespace) bool { return ns.Partition.Groups() })
 }
 
 // WeighsPartitions is HasPartitions without the playground, which nobody has asked to change how vnodes are placed.

@@ -29,8 +29,6 @@ func (ns *Namespace) checkProposers() error {
 		return Refuse(Invalid, "BAD_PROPOSER", fmt.Sprintf(format, args...), "field", field)
 	}
 	switch region := ns.ProposerRegion; {
-	case !ns.Conditional && ns.OneRoundTrip:
-		return refuse("one_round_trip", "namespace %s is not conditional, so its writes always take one round trip: leave --one-round-trip out", ns.Name)
 	case region == "":
 	case !ns.Conditional:
 		return refuse("proposer_region", "namespace %s is not conditional, so each region coordinates its own writes: leave --proposer-region out", ns.Name)
@@ -43,7 +41,7 @@ func (ns *Namespace) checkProposers() error {
 }
 
 // OnlyAcceptsDecide reports whether the accepts of a namespace bring more than their record: a note for the feed, or rows that a head leaves
-// out. A hint or a copy of an undecided record lacks that, so the register is settled instead. Such heads may outlast OneRoundTrip.
+// out. A hint or a copy of an undecided record lacks that, so the register is settled instead.
 func (t *Topology) OnlyAcceptsDecide(ns *Namespace) bool {
-	return ns.Conditional && ns.Feed.On() || ns.HasHeads() && t.Level >= LevelChains
+	return ns.Conditional && ns.Feed.On() || ns.HasHeads()
 }

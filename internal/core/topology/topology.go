@@ -144,7 +144,7 @@ type Topology struct {
 	Epoch         uint64
 	Vnodes        uint32
 	FoundingNodes int
-	Level         Level
+	Version       Version
 	// Nodes are in order of incarnation, Namespaces in order of identifier. Ring is empty until the
 	// ring has formed. Topologies that follow each other share memory.
 	Nodes         []Node

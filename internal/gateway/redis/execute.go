@@ -32,7 +32,7 @@ func newEnv(cfg *Config) engine.Env {
 // envIn completes an env for a namespace.
 func envIn(env engine.Env, t *topology.Topology, namespace string) *engine.Env {
 	ns := t.Namespace(namespace)
-	env.Namespace, env.MaxValueBytes, env.Level = namespace, t.Settings.ValueBytes(ns), t.Level
+	env.Namespace, env.MaxValueBytes = namespace, t.Settings.ValueBytes(ns)
 	env.Limits = engine.Limits{Bytes: max(engine.SmallBytes, 3*env.MaxValueBytes), Time: t.Settings.MaxScriptTime, ScriptTime: t.Settings.MaxScriptTime}
 	if ns != nil && ns.HasHeads() {
 		env.Rule, env.Events = ns.Partition, ns.Feed.On()
@@ -92,9 +92,8 @@ func (c *call) replyOf(r engine.Result, err error) any {
 
 // execute runs a program by its plan.
 func (c *call) execute(p *engine.Program, f engine.Footprint) (engine.Result, error) {
-	t := c.cfg.Topology()
-	ns := t.Namespace(c.namespace)
-	paths := plan(p, f, ns, t.Level)
+	ns := c.cfg.Topology().Namespace(c.namespace)
+	paths := plan(p, f, ns)
 	if paths[0] == direct && len(f.Keys) == 1 && !f.Any.Has(engine.Writes) && c.ahead == nil && ns != nil && ns.IsRow(f.Keys[0]) && c.cfg.SharesReads(ns, f.Keys[0]) {
 		if r, err := c.executeBy([]path{round}, p, f); err == nil { // otherwise another node may be able to read
 			return r, nil

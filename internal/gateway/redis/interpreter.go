@@ -54,7 +54,7 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 	env := envIn(i.env, t, namespace)
 	if size := tx.LargeBytes(); size > 0 {
 		env.Limits.Large, env.Limits.Bytes, env.Limits.Time = true, size, t.Settings.MaxCommandTime
-	} else if env.Rule.Groups() && t.Level >= topology.LevelRedo {
+	} else if env.Rule.Groups() {
 		env.Limits.Time = maxTimeInRound
 	}
 	rows, observed := i.cfg.Crossings.Observe(namespace, p, roundRows{tx})
@@ -132,7 +132,7 @@ func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.
 	if !ns.HasHeads() {
 		return nil, refusal("%s", engine.NoCollections(name))
 	}
-	p := &engine.Program{Commands: topology.Convert(req.GetCommands(), (*kvv1.RedisCommand).GetWords), Multi: true, ShortReply: i.cfg.Topology().Level >= topology.LevelRedo}
+	p := &engine.Program{Commands: topology.Convert(req.GetCommands(), (*kvv1.RedisCommand).GetWords), Multi: true, ShortReply: true}
 	p.Database = database.Verbatim
 	for n, args := range p.Commands {
 		var cmd *engine.Command

@@ -12,7 +12,6 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
@@ -215,7 +214,7 @@ func (g *group) run(by path) {
 	defer func(began time.Time) { g.logIfSlow(g.commands, time.Since(began)) }(time.Now())
 	p := g.program(g.commands...)
 	f := p.Footprint()
-	p.ShortReply, p.Impatient = g.cfg.Topology().Level >= topology.LevelRedo, f.Any.Has(engine.Blocks)
+	p.ShortReply, p.Impatient = true, f.Any.Has(engine.Blocks)
 	if g.def = (&engine.Command{Traits: f.Any}); by == round && f.Any.Has(engine.Channels) && !f.Any.Has(engine.Writes) {
 		g.unanswered = engine.ErrDeclined // it needs other rights than a round checks
 		return

@@ -11,7 +11,8 @@ type path uint8
 
 const (
 	// direct runs it here, and sends a request for each use of a key. That is the fastest way for GET, SET, INCR and the like, and the only
-	// one in an ordinary namespace. It is not atomic for several keys, so a conditional namespace takes it only for one.
+	// one in an ordinary namespace. It is not atomic for several keys, or for one that is named twice, so a conditional namespace
+	// takes it only for one use.
 	direct path = iota
 	// round runs it within a Paxos round, at the node that has the rounds of its key or partition.
 	round
@@ -21,7 +22,7 @@ const (
 
 // plan returns the paths to try, in order. The next one is taken if one cannot run the program, and has written nothing. ns is nil if this
 // node does not know the namespace; the cluster then decides.
-func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace, level topology.Level) []path {
+func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace) []path {
 	conditional, lone, writes := ns != nil && ns.Conditional, !p.Multi && len(p.Commands) == 1, f.Any.Has(engine.Writes)
 	shared := false
 	if conditional {
@@ -38,7 +39,7 @@ func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace, level t
 		return []path{round, transaction}
 	case shared: // reads of declared strings need a round only if they are too large for a transaction
 		return []path{transaction, round}
-	case writes && len(f.Keys) == 1 && level >= topology.LevelFields:
+	case writes && len(f.Keys) == 1:
 		return []path{round, transaction}
 	}
 	return []path{transaction}

@@ -329,7 +329,7 @@ func (r *Repairer) repairPlace(ctx context.Context, p storage.Place) (complete b
 			r.cfg.Logger.Info("replicas repaired", "namespace", ns.Name, "vnode", p.Vnode, "peer", t.NodeName(peer), "sent", out.Sent, "received", out.Received)
 		}
 	}
-	if ns.Conditional && t.Level >= topology.LevelTransactions {
+	if ns.Conditional {
 		r.resolveAbandoned(ctx, ns, p)
 	}
 	r.metrics.passes.Inc()

@@ -49,10 +49,6 @@ type cluster struct {
 	full map[uint64]bool
 	// fullPartition is the key of a partition that has reached its limit.
 	fullPartition atomic.Value
-	// older are the nodes that run software that ignores changed expiries.
-	older []uint64
-	// noOrchestrators keeps the level from rising.
-	noOrchestrators bool
 	// refreshing is how long it takes to fetch a newer topology.
 	refreshing time.Duration
 	// hangs is how long it takes to notice that a way is hanging.
@@ -283,12 +279,12 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		return n.rep.Handle(ctx, "", calls, reply)
 	})
 	n.coord.Coordinator = coordinator.New(coordinator.Config{
-		Self: id, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n, Full: c.saidFull, Older: func() []uint64 { return c.older },
+		Self: id, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n, Full: c.saidFull,
 		Refresh: func(ctx context.Context, epoch, _ uint64) error { return refresh(ctx, epoch) },
 		Reads:   func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored:  n.store.Get, Interpret: interpret, PartitionFull: partitionFull,
 		Refuse: serve, Stalled: func() time.Duration { return time.Duration(n.stalled.Load()) },
-		Metrics: n.metrics, Pool: c.pool, RaiseLevel: c.raiseLevel, Evict: func(l coordinator.Laggard) {
+		Metrics: n.metrics, Pool: c.pool, Evict: func(l coordinator.Laggard) {
 			if c.evict != nil {
 				c.evict(l)
 			}

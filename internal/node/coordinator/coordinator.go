@@ -18,7 +18,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
@@ -39,15 +38,11 @@ type Config struct {
 	Peers replica.Peers
 	// Full returns the nodes that are known to have no disk space for new values, nil if there are none.
 	Full func() map[uint64]bool
-	// Older returns the nodes that are known to run a version of Kvasir that ignores changed expiries.
-	Older func() []uint64
 	// Refresh fetches a topology of at least this epoch from a peer, or from any node if peer is 0.
 	Refresh func(ctx context.Context, epoch, peer uint64) error
 	// Evict asks the orchestrators to evict a copy that writes wait for. It does not block,
 	// and is called repeatedly.
 	Evict func(Laggard)
-	// RaiseLevel returns once the topology has a level, or why it cannot have that now.
-	RaiseLevel func(context.Context, topology.Level) error
 	// Refuse returns why the node must not serve now, or nil.
 	Refuse func() error
 	// Stalled returns for how long commits have been waiting for flushes or compactions, 0 if they are not.

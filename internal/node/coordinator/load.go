@@ -25,9 +25,7 @@ func (c *Coordinator) drawPartition(ns *topology.Namespace, key []byte, write bo
 	if p, shared := ns.Partition.Of(key); shared {
 		c.hotPartitions.draw(ns.ID, p, write, time.Now())
 	}
-	if t := c.cfg.Fence.Topology(); t.Level >= topology.LevelPartitions {
-		c.vnodeLoads.draw(storage.Place{Namespace: ns.ID, Vnode: t.VnodeOf(ns, key)})
-	}
+	c.vnodeLoads.draw(storage.Place{Namespace: ns.ID, Vnode: c.cfg.Fence.Topology().VnodeOf(ns, key)})
 }
 
 // HotPartitions is HotKeys for partition keys.

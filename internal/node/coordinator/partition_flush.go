@@ -140,10 +140,7 @@ func (o partitionRound) accept() error {
 
 // awaitRoom returns when the head is small enough for another round.
 func (h *partitionRegister) awaitRoom() error {
-	limit := maxUnflushedBytes
-	if h.ns.OneRoundTrip { // the next head leaves them out
-		limit *= 8
-	}
+	limit := 8 * maxUnflushedBytes // the next head leaves them out
 	for r := h.proposer; ; r.wait(r.deadline) {
 		switch h.pollFlush(); {
 		case h.unflushedBytes() <= limit || h.rewrite:

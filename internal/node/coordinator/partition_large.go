@@ -36,27 +36,6 @@ type largeProgram struct {
 	cfg       workspace.Config
 }
 
-// mayLock is caspaxos.Found.MayLock.
-func (o partitionRound) mayLock() bool {
-	if o.prepare.topology.Level < topology.LevelRedo {
-		o.rows.levelRefusal = o.c.cfg.RaiseLevel(o.ctx, topology.LevelRedo)
-	}
-	return o.rows.levelRefusal == nil
-}
-
-// errNoLevel is the error of a large program for which the level could not be raised. refusal is nil if an earlier attempt has met
-// it. The error is final, because the ledger may have noted the verdict.
-func errNoLevel(refusal error, t *topology.Topology, ns *topology.Namespace) error {
-	if reasonOf(refusal) == kverror.ReasonOlderSoftware {
-		e := kverror.AsError(errTooLarge(caspaxos.Run, t, ns))
-		e.Message += ", or finish the upgrade: " + kverror.AsError(refusal).Message
-		return e
-	}
-	return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady,
-		"the orchestrators have to agree before the first large command of a cluster: nothing was written; try again, and see kvctl health").
-		With("final", true)
-}
-
 // noteLock notes what a decided round has done to the lock of the partition.
 func (o partitionRound) noteLock() {
 	h, p := o.head, o.prepare
@@ -257,8 +236,6 @@ func (c *Coordinator) shortened(ctx context.Context, ns *topology.Namespace, reg
 	}
 	if !ns.Partition.IsHead(register) {
 		err = errTooLarge(caspaxos.Run, c.cfg.Fence.Topology(), ns)
-	} else if err = c.cfg.RaiseLevel(ctx, topology.LevelRedo); err != nil {
-		err = errNoLevel(err, c.cfg.Fence.Topology(), ns)
 	} else if program, err = c.newRowStore(ctx, ns, register).attach(program); err != nil {
 		return nil, unavailable(err)
 	}

@@ -37,8 +37,6 @@ type roundRows struct {
 	locker int
 	// flushDue and flushAll are the results of isFlushDue.
 	flushDue, flushAll bool
-	// levelRefusal is why the round could not take the lock.
-	levelRefusal error
 }
 
 // partitionRound is the round of a partition.
@@ -175,10 +173,10 @@ func (o partitionRound) propose() (err error) {
 	h.pollFlush()
 	began, f := time.Now(), o.found
 	f.Decided = f.Decided || f.Record.Kind != 0 && f.Record.Version == h.ballot
-	f.Resolved, f.NoRoom, f.MayLock = o.c.resolved.has, o.noRoom(), o.mayLock
+	f.Resolved, f.NoRoom, f.MayLock = o.c.resolved.has, o.noRoom(), true
 	f.Enough = func() bool { return rows.readBytes > maxRoundReadBytes || time.Since(began) > maxRoundWork }
 	rows.flushDue, rows.flushAll = o.isFlushDue()
-	along := rows.flushDue && p.namespace.OneRoundTrip && f.Record.Kind != 0 && f.Record.Version == h.ballot
+	along := rows.flushDue && f.Record.Kind != 0 && f.Record.Version == h.ballot
 	leftOut := func(keys [][]byte) (partition.Rows, error) { return rows.askHolders(f, keys) }
 	if !h.indexed {
 		h.index = partition.LedgerIndex{}
@@ -258,11 +256,9 @@ func (o partitionRound) complete(c *keyChange, d decision) (_ decision, err erro
 }
 
 func (o partitionRound) errTooLarge(c *keyChange, out caspaxos.Outcome) error {
-	switch t := o.prepare.topology; {
-	case out.Repeated && len(out.Reply) > 0:
+	t := o.prepare.topology
+	if out.Repeated && len(out.Reply) > 0 {
 		return errManyWrites(t.Settings.CommandBytes(o.c.cfg.MemoryBytes))
-	case c.Verb == caspaxos.Run:
-		return errNoLevel(o.rows.levelRefusal, t, o.prepare.namespace)
 	}
-	return errTooLarge(c.Verb, o.prepare.topology, o.prepare.namespace)
+	return errTooLarge(c.Verb, t, o.prepare.namespace)
 }

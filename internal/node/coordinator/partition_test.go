@@ -456,27 +456,3 @@ func TestALargeProgramGetsEachRowFewTimes(t *testing.T) {
 		c.nodes[1].wantAll("p/0 p/29999", "p/0", "p/29999")
 	})
 }
-
-// The first large program raises the level. If that fails, the error has to say whether to wait or to upgrade.
-func TestALargeProgramWithoutTheLevel(t *testing.T) {
-	withPartitions(t, func(t *testing.T, c *cluster) {
-		var program []byte
-		for i := range caspaxos.MaxKeys + 1 {
-			program = fmt.Append(program, " p/", i)
-		}
-		run := func(program []byte) *kverror.Error {
-			_, _, err := c.nodes[1].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte("p/0")}, program, 1, false)
-			return kverror.AsError(err)
-		}
-		for _, padded := range [][]byte{program, append(bytes.Repeat([]byte(" "), caspaxos.MaxReadBytes), program...)} {
-			c.noOrchestrators, c.older = true, nil
-			if e := run(padded); e.Reason != kverror.ReasonNotReady || !strings.Contains(e.Message, "orchestrators") {
-				t.Errorf("without orchestrators, %d bytes: %v", len(padded), e)
-			}
-			c.noOrchestrators, c.older = false, []uint64{9}
-			if e := run(padded); e.Code != codes.InvalidArgument || !strings.Contains(e.Message, "finish the upgrade") {
-				t.Errorf("with an older node, %d bytes: %v", len(padded), e)
-			}
-		}
-	})
-}

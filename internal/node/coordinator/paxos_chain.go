@@ -39,7 +39,7 @@ func (o *paxosRound) mayChain() bool {
 		k.unchained--
 		return false
 	}
-	return o.prepare.namespace.OneRoundTrip && (k.chainable || k.Ballot != 0 && mutant.On("chained-after-failure")) && k.contendedRounds == 0 &&
+	return (k.chainable || k.Ballot != 0 && mutant.On("chained-after-failure")) && k.contendedRounds == 0 &&
 		c.since(k.Ballot) < maxBaseAge && slices.ContainsFunc(o.changes, (*keyChange).mayWrite) && c.cfg.Clock.Problem() == ""
 }
 

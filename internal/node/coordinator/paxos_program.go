@@ -70,7 +70,7 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 // Run has Config.Interpret run a program within a round, and returns its reply. Its writes take effect at most once. The keys are read in
 // advance. They must share a partition, or be one key. If the program is declined, the reply is nil, and nothing was written. commands is
 // how many a client has sent, or 0 for work of the node itself.
-// REQUIRES: the namespace is conditional, and the cluster has topology.LevelFields.
+// REQUIRES: the namespace is conditional.
 func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
 	if commands > 0 && !readOnly && ns.Feed.On() {
 		if err := c.AwaitThrottle(ctx, ns.ID, max(commands, len(keys)), len(program)); err != nil {

@@ -117,7 +117,7 @@ func (o keyRound) isRecent(written hlc.Timestamp) bool {
 // cache is true from the second write of a key on. Most keys are not written again soon.
 func (o keyRound) cache() bool {
 	v := o.found.Record.Version
-	return o.prepare.namespace.OneRoundTrip && o.isRecent(v.Time) && v.Incarnation == o.c.cfg.Self
+	return o.isRecent(v.Time) && v.Incarnation == o.c.cfg.Self
 }
 
 func (o keyRound) learn() error   { return o.sendToLearners() }

@@ -34,7 +34,7 @@ func (w waiting) Append(ctx context.Context, r *kvv1.AppendRequest) (*kvv1.Appen
 }
 
 // conditional makes the default namespace a conditional one.
-func conditional(s *topology.NamespaceSettings) { s.Conditional, s.OneRoundTrip = ptr(true), ptr(true) }
+func conditional(s *topology.NamespaceSettings) { s.Conditional = ptr(true) }
 
 var (
 	ifAbsent  = &kvv1.Condition{When: &kvv1.Condition_Absent{Absent: true}}

@@ -295,11 +295,6 @@ func (tx *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) err
 			change.Primary = tx.keys[0]
 		}
 	}
-	if tx.c.cfg.Fence.Topology().Level < topology.LevelTransactions {
-		if err := r.block(func(ctx context.Context) error { return tx.c.cfg.RaiseLevel(ctx, topology.LevelTransactions) }); err != nil {
-			return err
-		}
-	}
 	t := tx.c.cfg.Fence.Topology()
 	for _, key := range tx.keys {
 		if err := tx.c.checkValue(t, tx.namespace.ID, t.VnodeOf(tx.namespace, key)); err != nil {

@@ -139,11 +139,11 @@ func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 	return nil, cmp.Or(lockFailure, r.err())
 }
 
-// readOnlyTxn returns a transaction that only checks the keys, or nil if they cannot be locked now. A read must neither fail like a
-// write, nor raise the level of the cluster. age is set by the first one.
+// readOnlyTxn returns a transaction that only checks the keys, or nil if they cannot be locked now. A read must not fail like a
+// write. age is set by the first one.
 func (c *Coordinator) readOnlyTxn(r *run, ns *topology.Namespace, keys [][]byte, age *hlc.Timestamp) *txnAttempt {
 	id, err := newTransaction(r)
-	if err != nil || c.cfg.Fence.Topology().Level < topology.LevelTransactions {
+	if err != nil {
 		return nil
 	}
 	tx := &txnAttempt{c: c, namespace: ns, keys: keys}

@@ -61,22 +61,6 @@ func (n *node) getAll(keys ...string) (values []string, _ error) {
 	return values, err
 }
 
-// raiseLevel does what the orchestrators do, unless a node is older.
-func (c *cluster) raiseLevel(_ context.Context, level topology.Level) (err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.older) > 0 {
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware, "a node is older")
-	} else if c.noOrchestrators {
-		return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "there is no leader")
-	}
-	if c.state.Topology.Level < level {
-		c.state, _, err = c.state.Apply(&topologyv1.Command{Level: uint32(level)})
-		c.publish()
-	}
-	return err
-}
-
 func ago(d time.Duration) hlc.Timestamp { return hlc.At(time.Now().Add(-d).UnixMilli()) }
 
 // plantAll gives all replicas of a key a record with a value, as a round of a moment ago would have.
@@ -104,7 +88,6 @@ func (c *cluster) abandon(locked string) {
 		}
 		c.plantAll(key, "old", record.Ledger{}, lock)
 	}
-	_ = c.raiseLevel(context.Background(), topology.LevelTransactions)
 }
 
 // onSixNodes runs a test with a key on the first three nodes and one on the others.
@@ -190,11 +173,7 @@ func TestRefusedTransactions(t *testing.T) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}
-		c.older = []uint64{2}
-		_, err := n.commit(putOf("a", "1"), putOf("b", "1"))
-		wantError(t, err, codes.FailedPrecondition, kverror.ReasonOlderSoftware)
-		c.older = nil
-		_, err = n.coord.Batch(context.Background(), &kvv1.BatchRequest{Operations: []*operation{checkOf("a", ifAbsent)}})
+		_, err := n.coord.Batch(context.Background(), &kvv1.BatchRequest{Operations: []*operation{checkOf("a", ifAbsent)}})
 		wantError(t, err, codes.InvalidArgument, kverror.ReasonBadRequest)
 		if n.own("a") != nil {
 			t.Error("something was written")
@@ -458,7 +437,6 @@ func TestGetAllWithoutLocks(t *testing.T) {
 				time.Sleep(time.Second)
 				c.sayFull(map[uint64]bool{4: true, 5: true})
 			}
-			level := c.state.Topology.Level
 			c.set(slowly, 4, 5, 6)
 			var writer sync.WaitGroup
 			defer writer.Wait()
@@ -468,8 +446,8 @@ func TestGetAllWithoutLocks(t *testing.T) {
 					time.Sleep(50 * time.Millisecond)
 				}
 			})
-			if got, err := c.nodes[0].getAll(here, there); err != nil || got[0] != "19" || c.state.Topology.Level != level {
-				t.Errorf("%q, %v; the level is %d", got, err, c.state.Topology.Level)
+			if got, err := c.nodes[0].getAll(here, there); err != nil || got[0] != "19" {
+				t.Errorf("%q, %v", got, err)
 			}
 		})
 	}

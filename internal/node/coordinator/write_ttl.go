@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"context"
-	"strings"
 
 	"google.golang.org/grpc/codes"
 
@@ -67,9 +66,6 @@ type ttlChange struct {
 // newRecord reads the record and gives it another expiry.
 func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record, _ error) {
 	c := w.c
-	if err := c.refuseForOlderNodes(); err != nil {
-		return none, err
-	}
 	spec, err := w.c.quorumOf("read_quorum", change.GetReadQuorum(), w.ns)
 	if err != nil {
 		return none, err
@@ -122,22 +118,4 @@ func (change *ttlChange) newRecord(w *writeRequest, r *run) (none record.Record,
 		return none, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonInternal, "the TTL of version %s cannot be changed: write the value again with the new one", old.Version)
 	}
 	return rec, nil
-}
-
-// refuseForOlderNodes refuses the change while the cluster has nodes that would still serve the value
-// after it has expired; see the encoding of records.
-func (c *Coordinator) refuseForOlderNodes() error {
-	t := c.cfg.Fence.Topology()
-	var names []string
-	for _, n := range c.cfg.Older() {
-		if t.Node(n) != nil {
-			names = append(names, t.NodeName(n))
-		}
-	}
-	if len(names) == 0 {
-		return nil
-	}
-	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
-		"the TTL of a stored value cannot be changed yet, because some nodes run an older version of Kvasir that would ignore the change: upgrade %s first", strings.Join(names, ", ")).
-		With("nodes", strings.Join(names, ","))
 }

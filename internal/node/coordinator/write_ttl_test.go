@@ -232,20 +232,6 @@ func TestLateSetTTLIsRefused(t *testing.T) {
 	})
 }
 
-// No expiry is changed while some nodes run software that would serve the value for ever.
-func TestSetTTLWaitsForUpgrades(t *testing.T) {
-	run(t, 3, nil, func(t *testing.T, c *cluster) {
-		c.nodes[0].mustPut("k", "v", "all")
-		c.older = []uint64{2, 9} // 9 has left the cluster
-		_, err := c.nodes[0].setTTL("k", time.Second)
-		if e := wantError(t, err, codes.FailedPrecondition, kverror.ReasonOlderSoftware); !e.NothingDone() || e.Details["nodes"] != "n2" {
-			t.Errorf("error %+v", e)
-		}
-		c.older = []uint64{9}
-		c.nodes[0].mustSetTTL("k", time.Second)
-	})
-}
-
 // A change gets a new time if a replica has promised to accept nothing as old.
 func TestRefusedChangesAreReplaced(t *testing.T) {
 	run(t, 3, nil, func(t *testing.T, c *cluster) {

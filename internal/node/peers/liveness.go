@@ -144,13 +144,6 @@ func reportsOf(members []gossip.Member) *selfReports {
 	return r
 }
 
-// Older returns the nodes that answer and do not support changed expiries. Such a node opens a link to every other one, so this one has a
-// link to it. A node that is down is left out until it is back. If its version is older, it then ignores the expiries that were changed
-// meanwhile, until it is upgraded.
-func (p *Links) Older() []uint64 {
-	return p.linked(func(e *peer, l *replicaLink) bool { return e.ignoresChanges.Load() && l.Up() })
-}
-
 // Unreachable returns the nodes that do not answer on their links, except for links that have not been tried
 // yet. A link needs both directions of the network, so both ends notice a cut in either direction within
 // StallAfter and PingInterval. The opinions of other processes are ignored, because orchestrators use the

@@ -29,10 +29,9 @@ const (
 	mdFrom   = "kvasir-from"
 	// mdAddress is the address of the caller's server.
 	mdAddress = "kvasir-address"
-	// mdKnowsChanges is set if the node that answers supports records whose expiry was changed.
+	// Nodes of the previous release take a peer without these for an older one. Nothing else reads them.
 	mdKnowsChanges = "kvasir-knows-changes"
-	// mdOnDemand is set by nodes that open links as they need them. Older ones expect a link from every node.
-	mdOnDemand = "kvasir-on-demand"
+	mdOnDemand     = "kvasir-on-demand"
 )
 
 type replicaLink = rpc.Link[*replicav1.Call, *replicav1.Reply]
@@ -77,8 +76,8 @@ type Links struct {
 		topology *topology.Topology
 		// began is when the first topology came, and trimmed when idle links were last closed.
 		began, trimmed time.Time
-		// strangers have the metadata of callers that the topology does not have yet.
-		strangers map[uint64]metadata.MD
+		// strangers are callers that the topology does not have yet.
+		strangers map[uint64]bool
 	}
 }
 
@@ -109,8 +108,6 @@ func (p *Links) connect(to *peer) *replicaLink {
 		if who := first(md, rpc.MDIncarnation); who != strconv.FormatUint(target, 10) {
 			return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongPeer, "#%s answers in place of #%d", who, target)
 		}
-		to.ignoresChanges.Store(first(md, mdKnowsChanges) == "")
-		to.expectsLink.Store(first(md, mdOnDemand) == "")
 		return nil
 	}
 	cfg.Offset = func(ahead, trip time.Duration) {

@@ -27,8 +27,6 @@ type peer struct {
 	unary atomic.Int32
 	// disputed is set if gossip and the orchestrators disagreed about the node when Trim last looked.
 	disputed atomic.Bool
-	// These are set for nodes of older versions: see mdOnDemand and mdKnowsChanges.
-	expectsLink, ignoresChanges atomic.Bool
 
 	// Links.mu guards the rest. called is set once the node has opened a link to this one.
 	node              *topology.Node
@@ -62,7 +60,7 @@ func (p *Links) Update(t *topology.Topology) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.topology == nil {
-		p.mu.began, p.mu.trimmed, p.mu.strangers = time.Now(), time.Now(), map[uint64]metadata.MD{}
+		p.mu.began, p.mu.trimmed, p.mu.strangers = time.Now(), time.Now(), map[uint64]bool{}
 	}
 	p.mu.topology = t
 	old, next := *p.peers.Load(), make(map[uint64]*peer, len(t.Nodes))
@@ -77,9 +75,9 @@ func (p *Links) Update(t *topology.Topology) {
 		}
 		e.node, next[n.Incarnation] = n, e
 		_, e.neighbour = slices.BinarySearch(neighbours, n.Incarnation)
-		if md := p.mu.strangers[n.Incarnation]; md != nil {
+		if p.mu.strangers[n.Incarnation] {
 			delete(p.mu.strangers, n.Incarnation)
-			e.noteCall(md)
+			e.called = true
 		}
 		p.follow(e)
 	}
@@ -96,7 +94,7 @@ func (p *Links) Update(t *topology.Topology) {
 func (p *Links) follow(e *peer) {
 	switch l := e.link.Load(); {
 	case p.mu.closed:
-	case l == nil && (e.neighbour || e.expectsLink.Load()):
+	case l == nil && e.neighbour:
 		e.link.Store(p.connect(e))
 	case l != nil && l.Address() != e.address():
 		e.link.Store(p.connect(e))
@@ -148,7 +146,7 @@ func (p *Links) Trim() {
 			p.Link(node)
 		}
 		p.mu.Lock()
-		if l := e.link.Load(); l != nil && l.Up() && !e.used.Swap(false) && e.unary.Load() == 0 && !e.neighbour && !e.expectsLink.Load() {
+		if l := e.link.Load(); l != nil && l.Up() && !e.used.Swap(false) && e.unary.Load() == 0 && !e.neighbour {
 			p.replace(node, l, nil)
 		}
 		p.mu.Unlock()
@@ -217,10 +215,10 @@ func (p *Links) noteCaller(md metadata.MD) {
 		if len(p.mu.strangers) == maxStrangers {
 			clear(p.mu.strangers)
 		}
-		p.mu.strangers[node] = metadata.MD{mdOnDemand: md.Get(mdOnDemand)}
+		p.mu.strangers[node] = true
 		return
 	}
-	e.noteCall(md)
+	e.called = true
 	l := e.link.Load()
 	if address := first(md, mdAddress); (l == nil || !l.Up()) && address != "" {
 		e.moved.from, e.moved.to = e.node.Address, address
@@ -228,11 +226,6 @@ func (p *Links) noteCaller(md metadata.MD) {
 	if p.follow(e); l != nil {
 		l.Retry()
 	}
-}
-
-func (e *peer) noteCall(md metadata.MD) {
-	e.called = true
-	e.expectsLink.Store(first(md, mdOnDemand) == "")
 }
 
 // inboundTimeout is how long after its start a node waits until the others have connected to it. After that it

@@ -67,7 +67,7 @@ func NamespaceDoc(ns *topology.Namespace) display.Object {
 		"reporting_timeout_ms", ns.Reporting.Timeout.Milliseconds(),
 		"audit", ns.Audit.String(), "conditional", ns.Conditional, "partition", ns.Partition.String(),
 		"feed_ms", ns.Feed.Keep.Milliseconds(), "feed_values", ns.Feed.On() && !ns.Feed.KeysOnly, "read_only,omitempty", ns.ReadOnly,
-		"one_round_trip,omitempty", ns.OneRoundTrip, "proposer_region,omitempty", ns.ProposerRegion,
+		"proposer_region,omitempty", ns.ProposerRegion,
 		"kind", ns.KindText(), "standby_role,omitempty", ns.Standby.Role.String(), "standby_peer,omitempty", ns.Standby.Peer,
 		"max_bytes,omitempty", ns.Limits.MaxBytes, "evicts,omitempty", ns.Limits.Evict, "max_rate_per_node,omitempty", ns.Limits.MaxRatePerNode,
 	}

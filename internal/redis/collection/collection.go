@@ -79,8 +79,6 @@ type Space struct {
 	// Database is that of the keys.
 	Database database.Number
 	*Budget
-	// StaleNames is set once all nodes can read sorted sets that have any: see SortedSet.DeleteRange.
-	StaleNames bool
 	// Flushed is set once pages have been written before Save.
 	Flushed bool
 }

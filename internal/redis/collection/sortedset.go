@@ -47,7 +47,7 @@ func (z SortedSet) DeleteRange(from, to int) {
 		members := append(z.Range(0, from, false), z.Range(to, z.Len(), false)...)
 		z.clear()
 		z.Load(members)
-	case to-from > 4*cutAbove && z.space.StaleNames:
+	case to-from > 4*cutAbove:
 		z.trees[byScore].Cut(from, to, z.toTrash, dropName)
 	default:
 		for key := range z.trees[byScore].Range(from, to, false) {

@@ -38,7 +38,7 @@ func TestCutRanges(t *testing.T) {
 	const members, from, to = 50_000, 1000, 45_000
 	m, key := &memory{pages: map[string][]byte{}}, []byte("k")
 	rule, _ := partition.Parse("none")
-	space := &Space{Store: m, Rule: rule, Budget: &Budget{}, StaleNames: true}
+	space := &Space{Store: m, Rule: rule, Budget: &Budget{}}
 	member := func(i int) Member { return Member{Name: fmt.Append(nil, "member ", i), Score: float64(i)} }
 	z := SortedSet{Table{space.New(key, TypeSortedSet)}}
 	for i := range members {

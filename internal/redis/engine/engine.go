@@ -71,11 +71,9 @@ type Env struct {
 	Rule          partition.Rule
 	MaxValueBytes int
 	Limits        Limits
-	// Level is that of the cluster.
-	Level   topology.Level
-	Scripts Scripts
-	Cursors *Cursors
-	Lookups *Lookups
+	Scripts       Scripts
+	Cursors       *Cursors
+	Lookups       *Lookups
 	// Events is set if the namespace has keyspace events.
 	Events bool
 	// Receivers counts the subscribers of a channel.
@@ -180,7 +178,7 @@ func (x *execution) runProgram() (err error) {
 
 // do runs a command, and appends its reply.
 func (x *execution) do(c *call, to []byte) ([]byte, error) {
-	c.execution, c.space = x, collection.Space{Store: c, Rule: x.Rule, Database: x.program.Database, Budget: &x.budget, StaleNames: x.Level >= topology.LevelRedo}
+	c.execution, c.space = x, collection.Space{Store: c, Rule: x.Rule, Database: x.program.Database, Budget: &x.budget}
 	x.budget.Bytes = len(x.result.Reply) + x.scriptBytes + x.messageBytes
 	reply, err := c.serve()
 	switch refused, is := err.(Error); {

@@ -259,17 +259,6 @@ func TestAThrottleBoundsTheRateAndFailsNoWrite(t *testing.T) {
 	})
 }
 
-func TestNoConversionBeginsWithAnOlderNode(t *testing.T) {
-	older := func(cfg *node.Config) {
-		if cfg.Name == "node3" {
-			cfg.Seams.Level = topology.LevelCopier
-		}
-	}
-	single(t, sim.Config{Node: older}, func(t *testing.T, c *cluster) {
-		c.refuses("namespace set default --redis", "conversions need newer software", "node3")
-	})
-}
-
 // During a hold, the source answers no question about a note.
 func TestAConversionEndsAmongFrequentRenames(t *testing.T) {
 	single(t, sim.Config{}, func(t *testing.T, c *cluster) {

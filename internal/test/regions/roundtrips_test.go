@@ -74,9 +74,6 @@ func TestRoundTripsOfRedis(t *testing.T) {
 		wantTrips(t, 2, "a write at another node", commands(far, "incr n"))
 		time.Sleep(time.Second) // a get that meets the prune of the head reads its row again
 		wantTrips(t, 1, "a get at another node", commands(far, "get n"))
-		c.do("namespace set redis --one-round-trip off")
-		time.Sleep(time.Second)
-		wantTrips(t, 2, "a write without chained rounds", commands(here, "incr n"))
 	})
 }
 

@@ -15,6 +15,9 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 )
 
 // The documents of kvctl that are kept with a release's data, and how to get them.
@@ -31,6 +34,7 @@ func TestData(t *testing.T) {
 		t.Run(filepath.Base(release), func(t *testing.T) {
 			c := newCluster(t, buildToday(t), unpack(t, release, "data.tar.*"))
 			c.start()
+			await.Until(t, "the version rises", func() bool { return c.version(c.bin) == int(topology.MaxVersion) })
 			for name, args := range documents {
 				if !has(t, release, name) {
 					continue
@@ -71,6 +75,26 @@ func TestData(t *testing.T) {
 					t.Errorf("the backup, %s", difference)
 				}
 				c.restoresOthers(release, backups)
+			}
+		})
+	}
+}
+
+// A stored cluster reaches the lowest version at which nodes serve, although one of its nodes never starts again.
+func TestDataWithADeadNode(t *testing.T) {
+	for _, release := range releases(t, "config.json") {
+		t.Run(filepath.Base(release), func(t *testing.T) {
+			c := newCluster(t, buildToday(t), unpack(t, release, "data.tar.*"))
+			c.startWithout("node2")
+			await.Until(t, "the records are read", func() bool {
+				_, err := c.run(c.bin, "", "export", "--format", "jsonl")
+				return err == nil
+			})
+			for _, difference := range rowsLost(t, read(t, release, "default.jsonl"), c.export("default")) {
+				t.Error(difference)
+			}
+			if version := c.version(c.bin); version != int(topology.MinVersion) {
+				t.Errorf("the cluster has version %d", version)
 			}
 		})
 	}

@@ -71,6 +71,7 @@ func metrics(t *testing.T) []string {
 }
 
 type process struct {
+	Name      string
 	Role      string
 	AdminAddr string `json:"admin_addr"`
 }

@@ -16,9 +16,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 )
 
-// openRelease is the last release whose processes served other machines without TLS, and without being asked to.
-const openRelease = "38ca4c4"
-
 // settingsFile writes the configuration file of a process, and returns the arguments that name it.
 func (n *network) settingsFile(name, settings string) []string {
 	path := filepath.Join(n.dir, name+".yaml")
@@ -62,7 +59,7 @@ func (n *network) wantRefusedRoll(name string, d *daemon, words ...string) {
 
 // Three machines without TLS are upgraded by the changelog's steps under load, and downgraded again. No request fails.
 func TestRollWithoutTLS(t *testing.T) {
-	inNetwork(t, openRelease, 3, func(n *network) {
+	inNetwork(t, previousRelease, 3, func(n *network) {
 		const orchestrators = "192.0.2.1:7390, 192.0.2.2:7390, 192.0.2.3:7390"
 		peers := "peers:\n" + peerAddresses("orch1", "192.0.2.1") + peerAddresses("orch2", "192.0.2.2") + peerAddresses("orch3", "192.0.2.3")
 		const checks = "bootstrap: {health_checks: {interval: 1s, timeout: 1s}}\n"
@@ -136,7 +133,7 @@ func TestRollWithoutTLS(t *testing.T) {
 // A process of the release that advertises loopback listens on all interfaces, and may have clients on other machines. A roll does not
 // cut them off: the operator has to decide. Once the processes listen on loopback, no socket of theirs is open to the network.
 func TestRollOfOneMachine(t *testing.T) {
-	inNetwork(t, openRelease, 1, func(n *network) {
+	inNetwork(t, previousRelease, 1, func(n *network) {
 		orchFile := "peers:\n" + peerAddresses("orch1", "127.0.0.1") + "bootstrap: {founding_nodes: 1, health_checks: {interval: 1s, timeout: 1s}}\n"
 		nodeFile := nodeAddresses("127.0.0.1", "127.0.0.1:7390")
 		orch := n.launch(n.on(1, "kvorch", n.settingsFile("orch1", orchFile)...))
@@ -169,7 +166,7 @@ func TestRollOfOneMachine(t *testing.T) {
 // The image continues with a volume of the release. It serves clients outside the container only in a run that has the setting, and
 // otherwise tells them about it.
 func TestUpgradeOfTheImage(t *testing.T) {
-	inNetwork(t, openRelease, 1, func(n *network) {
+	inNetwork(t, previousRelease, 1, func(n *network) {
 		volume := t.TempDir()
 		inContainer := func(use func(), variables ...string) {
 			d := n.launch(n.on(1, "kvctl", "dev", "container", "--data", volume), variables...)

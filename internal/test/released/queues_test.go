@@ -14,24 +14,21 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
 
-// lastWithoutChains is the last release whose rounds always have both phases.
-const lastWithoutChains = "2026-12-30-dae2509"
-
 // dueJobs moves jobs from a sorted set to a list, as the schedulers of queues do.
 const dueJobs = `local due = redis.call('zpopmin', KEYS[1], 5)
 for i = 1, #due, 2 do redis.call('rpush', KEYS[2], due[i]) end
 return #due`
 
-// Jobs pass through a sorted set and two lists at all nodes, while the cluster is upgraded, begins to chain rounds, and is rolled once
-// more. No command gets an error, no acknowledged job is lost, and none is there twice.
+// Jobs pass through a sorted set and two lists at all nodes, while the cluster is upgraded. Only the new nodes chain their
+// rounds. No command gets an error, no acknowledged job is lost, and none is there twice.
 func TestRollUnderQueues(t *testing.T) {
-	released, bin := buildRelease(t, lastWithoutChains), t.TempDir()
+	released, bin := buildRelease(t, previousRelease), t.TempDir()
 	replace(t, released, bin)
 	c := newCluster(t, bin, filepath.Join(t.TempDir(), "data"))
 	const nodes, below = 3, 10 * 4 // ports of the orchestrators
 	port := loopback.Base(t, below+10*nodes) + below
 	c.start("--nodes", strconv.Itoa(nodes), "--port", strconv.Itoa(port))
-	c.kvctl("namespace", "create", "queues", "--redis", "--database-0")
+	c.kvctl("namespace", "create", "queues", "--redis", "--database-0", "--one-round-trip", "off")
 	for node := range nodes {
 		first := &redisClient{t: t, port: port, node: node}
 		for tries := 0; !strings.HasPrefix(first.try("llen", "done"), ":") && tries < 100; tries++ {
@@ -46,14 +43,7 @@ func TestRollUnderQueues(t *testing.T) {
 	repeat := func(node int, step func(*redisClient, int)) {
 		loads.Go(func() {
 			conn := &redisClient{t: t, port: port, node: node}
-			for n := 0; ; n++ {
-				select {
-				case <-stop:
-					return
-				case <-time.After(20 * time.Millisecond):
-					step(conn, n)
-				}
-			}
+			paced(stop, func(n int) { step(conn, n) })
 		})
 	}
 	var acknowledged [nodes][]string
@@ -69,15 +59,7 @@ func TestRollUnderQueues(t *testing.T) {
 	repeat(1, func(conn *redisClient, _ int) { conn.do("eval", dueJobs, "2", "delayed", "ready") })
 
 	replace(t, buildToday(t), bin)
-	chain := []string{"namespace", "set", "queues", "--one-round-trip", "on", "-o", "json"}
-	for _, part := range []string{"nodes", "orchestrators"} {
-		if out, err := c.run(bin, "", chain...); err == nil || !strings.Contains(err.Error(), "OLDER_SOFTWARE") {
-			t.Errorf("chained rounds before the roll of the %s: %v: %s", part, err, out)
-		}
-		c.kvctl("cluster", "roll", "--"+part)
-	}
-	c.kvctl(chain...)
-	c.kvctl("cluster", "roll", "--nodes")
+	c.kvctl("cluster", "roll")
 	end()
 
 	conn := &redisClient{t: t, port: port}
@@ -103,7 +85,9 @@ func TestRollUnderQueues(t *testing.T) {
 type redisClient struct {
 	t          *testing.T
 	port, node int
-	conn       *resp.Conn
+	// database is selected on each connection, unless it is empty.
+	database string
+	conn     *resp.Conn
 }
 
 // try returns the reply to a command, or nothing if the connection has ended.
@@ -116,6 +100,9 @@ func (c *redisClient) try(args ...string) string {
 		}
 		c.conn = resp.New(conn)
 		c.t.Cleanup(func() { conn.Close() })
+		if c.database != "" && c.do("select", c.database) == "" {
+			return ""
+		}
 	}
 	reply, err := c.conn.Do(args...)
 	if err != nil {

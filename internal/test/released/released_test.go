@@ -20,7 +20,7 @@
 //	KVASIR_RECORD=yes go test -count=1 -v -tags pebblegozstd -run '^TestRecord$' ./internal/test/released
 //
 // which writes the directory. Later lists hold all that earlier ones do: keep the data of
-// earlier releases, and delete their lists. TestRoll rolls from each release.
+// earlier releases, and delete their lists. TestRoll rolls from previousRelease.
 package released
 
 import (
@@ -113,7 +113,24 @@ const portPatience = 2 * time.Minute
 // start starts the cluster, with flags if it is new.
 func (c *cluster) start(flags ...string) {
 	c.t.Helper()
-	args := append([]string{"dev", "--detach", "--data", c.dir}, flags...)
+	c.awaitPorts(append([]string{"dev", "--detach", "--data", c.dir}, flags...))
+}
+
+// startWithout starts all processes of a stored cluster but one.
+func (c *cluster) startWithout(dead string) {
+	c.t.Helper()
+	args := []string{"dev", "start", "--data", c.dir}
+	for _, p := range c.processes() {
+		if p.Name != dead {
+			args = append(args, p.Name)
+		}
+	}
+	c.awaitPorts(args)
+}
+
+// awaitPorts repeats a command that starts processes while their ports are taken.
+func (c *cluster) awaitPorts(args []string) {
+	c.t.Helper()
 	for end := time.Now().Add(portPatience); ; time.Sleep(time.Second) {
 		_, err := c.run(c.bin, "", args...)
 		if err == nil {

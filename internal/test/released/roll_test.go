@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
 )
@@ -66,28 +68,33 @@ func replace(t *testing.T, from, to string) {
 	}
 }
 
-// A cluster of each release is upgraded by `kvctl cluster roll` under load of both client libraries, today's and the
-// release's: no request fails, and every acknowledged write is read in the end. Meanwhile old and new nodes, orchestrators and
-// clients work together.
+// previousRelease is the commit from which a cluster rolls to today's programs, and back.
+const previousRelease = "38ca4c4"
+
+// A cluster of the previous release is upgraded under the load of both client libraries and of Redis clients. It goes back while its
+// version is held, and is upgraded again. No request fails, every acknowledged write is read, and no MGET sees half an MSET.
+//
+// The release raises its version with the features that it uses. A conversion gives it 10.
 func TestRoll(t *testing.T) {
-	for _, release := range releases(t, "config.json") {
-		t.Run(filepath.Base(release), func(t *testing.T) { roll(t, buildRelease(t, filepath.Base(release))) })
-	}
+	t.Run("from version 0", func(t *testing.T) { roll(t, 0) })
+	t.Run("from version 10", func(t *testing.T) { roll(t, 10) })
 }
 
-// roll upgrades a cluster from the programs of a directory.
-func roll(t *testing.T, released string) {
-	bin := t.TempDir()
+func roll(t *testing.T, from int) {
+	released, bin := buildRelease(t, previousRelease), t.TempDir()
 	replace(t, released, bin)
 	c := newCluster(t, bin, filepath.Join(t.TempDir(), "data"))
 	const below = 10 * 4 // ports of the orchestrators and the reporting node
 	port := loopback.Base(t, below+10*3) + below
-	c.start("--nodes", "3", "--orchestrators", "3", "--reporting", "1", "--port", strconv.Itoa(port))
+	c.start("--nodes", "3", "--orchestrators", "3", "--reporting", "1", "--port", strconv.Itoa(port), "--playground=false")
 	c.kvctl("namespace", "set", "default", "--reporting", "degrade")
 	c.kvctl("namespace", "create", "bench")
 	c.kvctl("put", "mirrored/old", "v")
-	_, notConditional := c.run(bin, "", "namespace", "create", "counters", "--conditional")
-	_, noFeeds := c.run(bin, "", "namespace", "create", "watched", "--feed", "1h")
+	c.kvctl("namespace", "create", "counters", "--conditional", "--one-round-trip", "off")
+	if from == 10 {
+		c.kvctl("namespace", "create", "converted")
+		c.kvctl("namespace", "set", "converted", "--conditional")
+	}
 
 	stop := make(chan struct{})
 	var loads sync.WaitGroup
@@ -102,32 +109,26 @@ func roll(t *testing.T, released string) {
 		loads.Go(func() { write(t, today, i, stop) })
 	}
 	loads.Go(func() { c.bench(released, stop) })
-	if notConditional == nil {
-		for range 4 {
-			loads.Go(func() { count(t, today, stop) })
+	for range 4 {
+		loads.Go(func() { count(t, today, stop) })
+	}
+	wantVersion := func(when string, want int) {
+		t.Helper()
+		if got := c.version(buildToday(t)); got != want {
+			t.Fatalf("%s, the cluster has version %d, want %d", when, got, want)
 		}
 	}
+	wantVersion("at first", from)
 
 	replace(t, buildToday(t), bin)
-	turnFeedOn := []string{"namespace", "set", "default", "--feed", "1h"}
-	transact := func() error {
-		_, err := today.Commit(t.Context(), []client.Operation{{Key: []byte("counter"), Increment: true, By: 1}, {Key: []byte("other")}}, client.Namespace("counters"))
-		return err
+	c.holdVersion(true)
+	c.kvctl("cluster", "roll", "node1")
+	wantVersion("after the first node", 10)
+	for node := range 3 { // earlier, the first MSET would have raised the version
+		loads.Go(func() { setPairs(t, port, node, stop) })
+		loads.Go(func() { getPairs(t, port, node, stop) })
 	}
 	for _, part := range []string{"nodes", "orchestrators"} {
-		if noFeeds == nil { // the release has transactions, too
-			if err := transact(); err != nil {
-				t.Errorf("a transaction before the roll of the %s: %v", part, err)
-			}
-			c.kvctl(turnFeedOn...)
-		} else {
-			if e, _ := errors.AsType[*client.Error](transact()); notConditional == nil && (e == nil || e.Reason != "OLDER_SOFTWARE") {
-				t.Errorf("a transaction before the roll of the %s: %v", part, e)
-			}
-			if out, err := c.run(bin, "", append(turnFeedOn, "-o", "json")...); err == nil || !strings.Contains(err.Error(), "OLDER_SOFTWARE") {
-				t.Errorf("a feed before the roll of the %s: %v: %s", part, err, out)
-			}
-		}
 		c.kvctl("cluster", "roll", "--"+part)
 		for _, args := range [][]string{{"put", "key", part}, {"get", "key"}, {"health"}, {"cluster", "status"}, {"config", "set", "max_hints", strconv.Itoa(len(part))}} {
 			if out, err := c.run(released, "", args...); err != nil {
@@ -135,14 +136,92 @@ func roll(t *testing.T, released string) {
 			}
 		}
 	}
-	if err := transact(); err != nil && notConditional == nil {
-		t.Errorf("a transaction after the roll: %v", err)
-	}
-	c.kvctl(turnFeedOn...)
+	await.Until(t, "the release's nodes would chain rounds", func() bool {
+		out, _ := c.run(released, "", "namespace", "show", "counters", "-o", "json") // no text fails the condition
+		return strings.Contains(out, `"one_round_trip": true`)
+	})
+
+	c.holdVersion(false) // the orchestrators hold it until they restart
+	replace(t, released, bin)
+	c.kvctl("cluster", "roll")
+	wantVersion("after the way back", 10)
+
+	replace(t, buildToday(t), bin)
+	c.kvctl("cluster", "roll")
+	await.Until(t, "the version rises", func() bool { return c.version(bin) == int(topology.MaxVersion) })
+	c.kvctl("namespace", "set", "default", "--feed", "1h")
 	mirrored(t, today)
 	end()
 	if nodes, copies := c.export("default"), c.reported("default"); nodes != copies {
 		t.Errorf("the copies for reports have %d bytes of records, and the nodes %d", len(copies), len(nodes))
+	}
+}
+
+// version returns the version of the cluster, as the kvctl of a directory shows it.
+func (c *cluster) version(bin string) int {
+	c.t.Helper()
+	out, err := c.run(bin, "", "cluster", "status", "-o", "json")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	var status struct {
+		Version int `json:"cluster_version"`
+	}
+	parse(c.t, out, &status)
+	return status.Version
+}
+
+// holdVersion adds hold_version to the files of the orchestrators, or removes it.
+func (c *cluster) holdVersion(held bool) {
+	const line = "hold_version: 10\n"
+	for _, name := range []string{"orch1.yaml", "orch2.yaml", "orch3.yaml"} {
+		settings := strings.TrimSuffix(read(c.t, c.dir, name), line)
+		if held {
+			settings += line
+		}
+		if err := os.WriteFile(filepath.Join(c.dir, name), []byte(settings), 0o600); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+// paced calls step with rising numbers until stop is closed.
+func paced(stop chan struct{}, step func(n int)) {
+	for n := 0; ; n++ {
+		select {
+		case <-stop:
+			return
+		case <-time.After(20 * time.Millisecond):
+			step(n)
+		}
+	}
+}
+
+// setPairs gives two keys of the namespace counters the same value, again and again.
+func setPairs(t *testing.T, port, node int, stop chan struct{}) {
+	conn := &redisClient{t: t, port: port, node: node, database: "counters"}
+	paced(stop, func(n int) {
+		value := strconv.Itoa(n)
+		conn.do("mset", fmt.Sprint("left", node), value, fmt.Sprint("right", node), value)
+	})
+}
+
+// getPairs reads the keys that setPairs writes at another node.
+func getPairs(t *testing.T, port, node int, stop chan struct{}) {
+	conn := &redisClient{t: t, port: port, node: node + 1, database: "counters"}
+	pairs := 0
+	paced(stop, func(int) {
+		// The words of the reply are the length of the list, and then the length and the text of each value.
+		words := strings.Fields(conn.do("mget", fmt.Sprint("left", node), fmt.Sprint("right", node)))
+		switch {
+		case len(words) == 5 && words[2] == words[4]:
+			pairs++
+		case len(words) > 3:
+			t.Errorf("MGET sees half an MSET: %q", words)
+		}
+	})
+	if pairs == 0 {
+		t.Error("no MGET has seen an MSET")
 	}
 }
 

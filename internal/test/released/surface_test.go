@@ -51,11 +51,19 @@ var changed = map[string]string{
 	`kvorch   access: "off"`:                         autoWithTLS,
 	`kvorch --bootstrap.redis.database_0 string "-"`: newDatabase0,
 	"kvorch     database_0: '-'":                     newDatabase0,
+	"kvctl namespace create --n count":               autoN,
+	"kvctl namespace set --n count":                  autoN,
+	"kvctl namespace create --one-round-trip on|off": worseSwitch,
+	"kvctl namespace set --one-round-trip on|off":    worseSwitch,
+	"kvnode --unasked_labels string":                 worseSwitch,
+	"LINK_INCOMPLETE":                                "only peers before the release have caused it",
 }
 
 const (
 	autoWithTLS  = "the default auto is off without TLS; with TLS, the changelog has an upgrade step"
 	newDatabase0 = "only new clusters get another database 0, and the changelog says how to keep default"
+	autoN        = "the flag still takes a count, and also auto"
+	worseSwitch  = "it only kept a worse behaviour, and the changelog has an upgrade step"
 )
 
 // lastRelease returns the directory of the newest release that has a file.

@@ -77,7 +77,7 @@ func (c *uncheckedCluster) as(files secure.TLSFiles, args ...string) []string {
 // A cluster with TLS that checks no permissions is rolled by the steps of the changelog, and no request fails. Its certificates do not
 // even say whose they are, so that it could not be founded today.
 func TestRollWithTLSAndWithoutPermissions(t *testing.T) {
-	released, bin := buildRelease(t, "38ca4c4"), t.TempDir()
+	released, bin := buildRelease(t, previousRelease), t.TempDir()
 	replace(t, released, bin)
 	authority := pki.NewAuthority(t, "authority")
 	issue := func(name string) secure.TLSFiles {

@@ -64,7 +64,7 @@ func (r *run) startLinear() *linear {
 	n, yes := uint32(3), true
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	settings := &adminv1.NamespaceSettings{N: &n, Conditional: &yes, OneRoundTrip: new(r.cfg.chains())}
+	settings := &adminv1.NamespaceSettings{N: &n, Conditional: &yes}
 	if r.cfg.feeds() {
 		settings.FeedMs = new(uint64(linearFeed.Milliseconds()))
 	}

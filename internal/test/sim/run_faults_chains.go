@@ -8,9 +8,6 @@ import (
 	"time"
 )
 
-// chains reports whether the conditional namespace of a run has chained rounds. The others raise the level step by step.
-func (c RunConfig) chains() bool { return c.Seed%16 != 7 && c.Seed%16 != 12 }
-
 // breakChain lets one node write a key until its rounds are chained, and then has another node write it while the first one hears nothing.
 // Random faults rarely do that, because a node that is cut off gets no requests.
 func (f *faults) breakChain(rng *rand.Rand) {

@@ -94,7 +94,7 @@ func (w *world) round(proposer int, change caspaxos.Change) caspaxos.Outcome {
 		return rec, 0, nil
 	}
 	round := partition.Round{
-		Rule: rule, HeadKey: headKey, Found: caspaxos.Found{Record: w.head, Decided: true, MayLock: func() bool { return true }},
+		Rule: rule, HeadKey: headKey, Found: caspaxos.Found{Record: w.head, Decided: true, MayLock: true},
 		Flushed: w.head.Version.Time, Index: &partition.LedgerIndex{}, Cache: &partition.Cache{}, Commit: p.commit,
 		Stored: source, Speculate: source, Confirm: func() error { return nil }, Check: func(record.Record) error { return nil },
 		Headers: func([][]byte) partition.Source {

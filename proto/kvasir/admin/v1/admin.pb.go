@@ -1512,15 +1512,13 @@ type RegisterNodeRequest struct {
 	Boot uint64 `protobuf:"varint,10,opt,name=boot,proto3" json:"boot,omitempty"`
 	// A random value that differs for each start of the process.
 	BootId string `protobuf:"bytes,11,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// Absent in versions that do not check who may do what. They are not admitted while the setting
-	// access is on.
-	Access *AccessStatus `protobuf:"bytes,12,opt,name=access,proto3" json:"access,omitempty"`
-	// The node supports conditional namespaces. Others are not admitted while there is one.
-	SupportsConditional bool `protobuf:"varint,13,opt,name=supports_conditional,json=supportsConditional,proto3" json:"supports_conditional,omitempty"`
+	// A leader of the previous release admits no node without these two.
+	Access              *AccessStatus `protobuf:"bytes,12,opt,name=access,proto3" json:"access,omitempty"`
+	SupportsConditional bool          `protobuf:"varint,13,opt,name=supports_conditional,json=supportsConditional,proto3" json:"supports_conditional,omitempty"`
 	// The position of the directory when the node last voted: see CompareRequest. Absent in versions
 	// that do not report positions.
 	Found *Position `protobuf:"bytes,14,opt,name=found,proto3" json:"found,omitempty"`
-	// As in NodeStatus. Nodes with a lower level than the topology has are not admitted.
+	// As in NodeStatus. A node that does not support the version of the cluster is not admitted.
 	Level         uint32 `protobuf:"varint,15,opt,name=level,proto3" json:"level,omitempty"`
 	Region        string `protobuf:"bytes,16,opt,name=region,proto3" json:"region,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1746,8 +1744,7 @@ type NamespaceSettings struct {
 	Partition *string `protobuf:"bytes,15,opt,name=partition,proto3,oneof" json:"partition,omitempty"`
 	// Writes may still be acknowledged until RepairService.SettleNamespace has succeeded.
 	ReadOnly *bool `protobuf:"varint,16,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
-	// Only for conditional namespaces. A new one has it by default if all processes support it. Older
-	// versions are then no longer admitted.
+	// Ignored: every conditional namespace has it.
 	OneRoundTrip *bool `protobuf:"varint,17,opt,name=one_round_trip,json=oneRoundTrip,proto3,oneof" json:"one_round_trip,omitempty"`
 	// Only for conditional namespaces. Empty: any.
 	ProposerRegion *string `protobuf:"bytes,18,opt,name=proposer_region,json=proposerRegion,proto3,oneof" json:"proposer_region,omitempty"`
@@ -4737,12 +4734,11 @@ type NodeStatus struct {
 	// of them.
 	Quarantines []*VnodeRange `protobuf:"bytes,51,rep,name=quarantines,proto3" json:"quarantines,omitempty"`
 	// The nodes that this node has not yet tried to reach, because they or their addresses are new.
-	Connecting []uint64 `protobuf:"varint,52,rep,packed,name=connecting,proto3" json:"connecting,omitempty"`
-	// Absent in versions that do not check who may do what.
-	Access              *AccessStatus `protobuf:"bytes,53,opt,name=access,proto3" json:"access,omitempty"`
-	SupportsConditional bool          `protobuf:"varint,54,opt,name=supports_conditional,json=supportsConditional,proto3" json:"supports_conditional,omitempty"`
-	// What the process supports, beyond the fields above. Each level includes those below it.
-	// package topology says what they are.
+	Connecting []uint64      `protobuf:"varint,52,rep,packed,name=connecting,proto3" json:"connecting,omitempty"`
+	Access     *AccessStatus `protobuf:"bytes,53,opt,name=access,proto3" json:"access,omitempty"`
+	// Always set, for a leader of the previous release.
+	SupportsConditional bool `protobuf:"varint,54,opt,name=supports_conditional,json=supportsConditional,proto3" json:"supports_conditional,omitempty"`
+	// The highest cluster version that the process supports.
 	Level uint32 `protobuf:"varint,55,opt,name=level,proto3" json:"level,omitempty"`
 	// The certificates and tokens that expire soon and with which users are connected to this node, or were
 	// within the last day.
@@ -5699,14 +5695,16 @@ type OrchestratorStatus struct {
 	UptimeMs     uint64 `protobuf:"varint,7,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
 	Software     string `protobuf:"bytes,8,opt,name=software,proto3" json:"software,omitempty"`
 	// How long ago this orchestrator last heard from the leader, in milliseconds.
-	LeaderContactMs uint64 `protobuf:"varint,9,opt,name=leader_contact_ms,json=leaderContactMs,proto3" json:"leader_contact_ms,omitempty"`
-	// Absent in versions that do not check who may do what.
-	Access              *AccessStatus `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`
-	SupportsConditional bool          `protobuf:"varint,11,opt,name=supports_conditional,json=supportsConditional,proto3" json:"supports_conditional,omitempty"`
+	LeaderContactMs uint64        `protobuf:"varint,9,opt,name=leader_contact_ms,json=leaderContactMs,proto3" json:"leader_contact_ms,omitempty"`
+	Access          *AccessStatus `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`
+	// As in NodeStatus.
+	SupportsConditional bool `protobuf:"varint,11,opt,name=supports_conditional,json=supportsConditional,proto3" json:"supports_conditional,omitempty"`
 	// Why the cluster cannot be changed through this orchestrator now, and what to do. Empty if it can.
 	Refusal string `protobuf:"bytes,12,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	// As in NodeStatus.
-	Level         uint32 `protobuf:"varint,13,opt,name=level,proto3" json:"level,omitempty"`
+	Level uint32 `protobuf:"varint,13,opt,name=level,proto3" json:"level,omitempty"`
+	// The setting hold_version: the cluster version does not rise above it. 0 if it is not set.
+	HeldVersion   uint32 `protobuf:"varint,14,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5828,6 +5826,13 @@ func (x *OrchestratorStatus) GetRefusal() string {
 func (x *OrchestratorStatus) GetLevel() uint32 {
 	if x != nil {
 		return x.Level
+	}
+	return 0
+}
+
+func (x *OrchestratorStatus) GetHeldVersion() uint32 {
+	if x != nil {
+		return x.HeldVersion
 	}
 	return 0
 }
@@ -8135,7 +8140,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\bcapacity\x18\x03 \x01(\x04R\bcapacity\"L\n" +
 	"\x15GetNodeStatusResponse\x123\n" +
 	"\x06status\x18\x01 \x01(\v2\x1b.kvasir.admin.v1.NodeStatusR\x06status\"\x1e\n" +
-	"\x1cGetOrchestratorStatusRequest\"\xad\x03\n" +
+	"\x1cGetOrchestratorStatusRequest\"\xd0\x03\n" +
 	"\x12OrchestratorStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -8151,7 +8156,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	" \x01(\v2\x1d.kvasir.admin.v1.AccessStatusR\x06access\x121\n" +
 	"\x14supports_conditional\x18\v \x01(\bR\x13supportsConditional\x12\x18\n" +
 	"\arefusal\x18\f \x01(\tR\arefusal\x12\x14\n" +
-	"\x05level\x18\r \x01(\rR\x05level\"\\\n" +
+	"\x05level\x18\r \x01(\rR\x05level\x12!\n" +
+	"\fheld_version\x18\x0e \x01(\rR\vheldVersion\"\\\n" +
 	"\x1dGetOrchestratorStatusResponse\x12;\n" +
 	"\x06status\x18\x01 \x01(\v2#.kvasir.admin.v1.OrchestratorStatusR\x06status\"\x19\n" +
 	"\x17GetClusterStatusRequest\"\xe0\x01\n" +

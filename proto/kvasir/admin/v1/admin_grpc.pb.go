@@ -99,8 +99,8 @@ type ControlServiceClient interface {
 	// EvictCopies lets writes continue without the copies of a namespace that hold them up, if the
 	// policy of the namespace allows that. Only nodes call it.
 	EvictCopies(ctx context.Context, in *EvictCopiesRequest, opts ...grpc.CallOption) (*EvictCopiesResponse, error)
-	// RaiseLevel lets the cluster use something for the first time, if all processes support it. Only
-	// nodes call it.
+	// RaiseLevel succeeds once the cluster has a version. A leader of the previous release raises the
+	// version for it, if all processes support that. Only nodes call it.
 	RaiseLevel(ctx context.Context, in *RaiseLevelRequest, opts ...grpc.CallOption) (*RaiseLevelResponse, error)
 	// HoldBack drains a reporting node, or allows a drained node to be given slots and copies
 	// again.
@@ -444,8 +444,8 @@ type ControlServiceServer interface {
 	// EvictCopies lets writes continue without the copies of a namespace that hold them up, if the
 	// policy of the namespace allows that. Only nodes call it.
 	EvictCopies(context.Context, *EvictCopiesRequest) (*EvictCopiesResponse, error)
-	// RaiseLevel lets the cluster use something for the first time, if all processes support it. Only
-	// nodes call it.
+	// RaiseLevel succeeds once the cluster has a version. A leader of the previous release raises the
+	// version for it, if all processes support that. Only nodes call it.
 	RaiseLevel(context.Context, *RaiseLevelRequest) (*RaiseLevelResponse, error)
 	// HoldBack drains a reporting node, or allows a drained node to be given slots and copies
 	// again.

@@ -1475,7 +1475,7 @@ type Command struct {
 	// refuse commands with mutations that they do not know, and would then count epochs differently.
 	// They apply a command without mutations as one that only raises the epoch.
 	Access *AccessChange `protobuf:"bytes,4,opt,name=access,proto3" json:"access,omitempty"`
-	// The level that the cluster has from this command on, if it is above the present one: see
+	// The version that the cluster has from this command on, if it is above the present one: see
 	// Topology.
 	Level         uint32 `protobuf:"varint,5,opt,name=level,proto3" json:"level,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -1203,7 +1203,8 @@ type Namespace struct {
 	Places []string `protobuf:"bytes,23,rep,name=places,proto3" json:"places,omitempty"`
 	// Writes are refused.
 	ReadOnly bool `protobuf:"varint,24,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// A proposer may leave out the first phase of a round that follows its own last one.
+	// Set in conditional namespaces. Only then do nodes of the previous release leave out the first
+	// phase of a round that follows their own last one.
 	OneRoundTrip bool `protobuf:"varint,25,opt,name=one_round_trip,json=oneRoundTrip,proto3" json:"one_round_trip,omitempty"`
 	// The region whose replicas run the rounds while one of them is alive. Empty: any.
 	ProposerRegion string `protobuf:"bytes,26,opt,name=proposer_region,json=proposerRegion,proto3" json:"proposer_region,omitempty"`
@@ -3094,7 +3095,7 @@ type Topology struct {
 	// Access is missing, and perhaps some namespaces, because a user gets the topology. Nodes must not
 	// use it: they would delete the records of the missing namespaces.
 	Partial bool `protobuf:"varint,11,opt,name=partial,proto3" json:"partial,omitempty"`
-	// What all processes can do: NodeStatus.level. The orchestrators admit no process below it.
+	// The cluster version. Every process supports it: see NodeStatus.level.
 	Level uint32 `protobuf:"varint,12,opt,name=level,proto3" json:"level,omitempty"`
 	// The recovery of the control plane that began this generation. Empty in the first one.
 	Recovery string `protobuf:"bytes,60,opt,name=recovery,proto3" json:"recovery,omitempty"`

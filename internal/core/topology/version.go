@@ -1,0 +1,38 @@
+package topology
+
+import "fmt"
+
+// Version says which formats and messages the processes of a cluster may use. A new cluster has MaxVersion. In an upgraded one, the
+// leader raises it once every process supports a higher one. It never falls, and processes that do not support it are refused. In
+// messages, its field is called level.
+//
+// For something that the previous release would misunderstand, add a constant, raise MaxVersion, and compare Topology.Version with the
+// constant. The release after that raises MinVersion, and deletes the comparison.
+type Version uint32
+
+const (
+	// MinVersion is that of the previous release. Stored topologies can have a lower one, at which no node serves.
+	MinVersion Version = 10
+	// VersionConversions: transactions name the identifier of their namespace, and forwarded changes their time to start by. Without
+	// that, a conversion can lose writes. Orchestrators know the setting redis.max_value_bytes.
+	VersionConversions Version = 11
+	// MaxVersion is the highest one that this software supports.
+	MaxVersion = VersionConversions
+)
+
+// CheckSupported returns an error if a cluster of the version is too new for software that supports versions up to highest.
+func (v Version) CheckSupported(highest Version) error {
+	if v <= highest {
+		return nil
+	}
+	return fmt.Errorf("the cluster has version %d, and this program supports versions up to %d: install the release that the cluster has run last", v, highest)
+}
+
+// NeedVersion returns a refusal if the cluster does not have the version that a feature needs.
+func (t *Topology) NeedVersion(v Version, feature string) error {
+	if t.Version >= v {
+		return nil
+	}
+	return Refuse(Precondition, "OLDER_SOFTWARE", fmt.Sprintf(
+		"%s needs cluster version %d, and the cluster has version %d: finish the upgrade (kvctl cluster status shows what is missing)", feature, v, t.Version))
+}
