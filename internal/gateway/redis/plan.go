@@ -29,7 +29,7 @@ func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace) []path 
 		_, shared = ns.Partition.OfAll(f.Keys)
 	}
 	switch {
-	case lone && f.All.Has(engine.Direct) && len(f.Keys) <= 1 && !(shared && f.Any.Has(engine.Edits)):
+	case lone && f.All.Has(engine.Direct) && f.Mentions <= 1 && !(shared && f.Any.Has(engine.Edits)):
 		return []path{direct}
 	case lone && !conditional && f.All.Has(engine.Plain): // nothing but strings can be there
 		return []path{direct}

@@ -30,7 +30,7 @@ func command(name string, args []string) []string { return append([]string{name}
 // store gives keys the same value, with commands that are small enough for any namespace.
 func (c *talk) store(keys []string, value string) {
 	c.t.Helper()
-	for chunk := range slices.Chunk(keys, min(500, 1+500_000/(len(keys[0])+len(value)))) {
+	for chunk := range slices.Chunk(keys, min(100, 1+500_000/(len(keys[0])+len(value)))) {
 		args := []string{"mset"}
 		for _, key := range chunk {
 			args = append(args, key, value)

@@ -46,6 +46,8 @@ func (w Watch) holds(now Row) bool {
 type Footprint struct {
 	// Keys are those that it names, as they are stored, each once. Read are those whose values it needs.
 	Keys, Read [][]byte
+	// Mentions is how often its commands name a key, the same one or another.
+	Mentions int
 	// Any has the traits that one of its commands has, and All those that each has.
 	Any, All Traits
 	// Bytes is the size of the arguments.
@@ -72,6 +74,7 @@ func (p *Program) Footprint() Footprint {
 			f.Bytes += len(a)
 		}
 	}
+	f.Mentions = len(f.Read) + len(blind) - len(p.Watches)
 	if f.Read = Distinct(f.Read); blind == nil {
 		f.Keys = f.Read
 	} else {
