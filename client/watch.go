@@ -99,7 +99,8 @@ func NoList() CallOption { return func(c *callConfig) { c.Watch.NoList = true } 
 // Share divides the keys into n shares, and makes a watch deliver only share i, 0 to n−1.
 func Share(i, n int) CallOption {
 	return func(c *callConfig) {
-		if c.Watch.Share, c.Watch.Shares = i, n; i < 0 || i >= n || n > 1<<16 {
+		c.Watch.Share, c.Watch.Shares = i, n
+		if i < 0 || i >= n || n > 1<<16 {
 			c.Err = fmt.Errorf("%w: there is no share %d of %d: the first has number 0, and there are at most 65536", ErrInvalidArgument, i, n)
 		}
 	}

@@ -171,7 +171,7 @@ func (s *side) shareDatabase0(ctx context.Context, term *terminal.Terminal, name
 		why = fmt.Sprintf("cannot be exchanged (%s)", err)
 	}
 	if why == "" {
-		term.Sayf("%s: namespace %s is database 0 for clients of Redis", s.name, namespace)
+		term.Sayf("%s: namespace %s is database 0 for Redis clients", s.name, namespace)
 		return
 	}
 	term.Warn("in %s, clients of Redis get namespace %s, which %s. To give them %s, run kvctl --context %[1]s config set %[5]s %s",

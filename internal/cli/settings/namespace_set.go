@@ -70,7 +70,7 @@ of them is alive: choose the one where most writes come from.
 With --max-bytes, writes that add data are refused at that size, until keys are deleted or expire.
 With --when-full evict the namespace is a cache instead: the records that were written longest ago
 are deleted to make room, whatever they are. With --max-rate-per-node, further requests are delayed,
-and then refused. Older versions of Kvasir can no longer join a cluster that has had a limit.
+and then refused.
 
 --if-changed-epoch protects against changes by others: the change is refused, with exit code 5,
 unless the namespace was last changed in that epoch (see kvctl namespace show).`,

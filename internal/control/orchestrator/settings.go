@@ -87,7 +87,8 @@ func updateSettings(s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (se
 	}
 	what := topology.DescribeChanges(topology.DiffSettings(t.Settings, next))
 	u.after = u.before
-	if next.Version = t.Settings.Version; next != t.Settings {
+	next.Version = t.Settings.Version
+	if next != t.Settings {
 		u.after = clusterstate.SettingsVersion{Settings: next, What: back + what}
 		u.after.Settings.Version++
 	}

@@ -157,12 +157,6 @@ func CompareHeaders(a, b Record) int {
 //
 //	incarnation  generation(16) changed, high bits(24) number(24)
 //	expiry       0, 1, changed, low bits(19) expiry(43), of which all are set for never
-//
-// Released software (commit 242c3a7) takes a flag or format that it does not know for bit rot,
-// and cuts the record out of the store: after a return to it every replica would lose the value.
-// These records it reads and joins: in its order, too, a change supersedes the record that it
-// was made of, and an earlier change. It serves them for ever, as it sees an expiry in the far
-// future, which is why nothing is changed while such nodes are in the cluster.
 const (
 	format1     = 0x01
 	format2     = 0x02

@@ -50,7 +50,8 @@ func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *k
 		if err != nil {
 			return err
 		}
-		if resp.Epoch = t.Epoch; ns.HasHeads() || ns.Conditional && !mutant.On("restored-over-locks") {
+		resp.Epoch = t.Epoch
+		if ns.HasHeads() || ns.Conditional && !mutant.On("restored-over-locks") {
 			return c.conditionalRestore(own, ns, r.GetRecords())
 		}
 		_, err = c.storeAsRepairs(ctx, writeJob{topology: t, namespace: ns, goals: ns.WritesFrom(c.regionIn(t, ns), quorum.Spec{}), restored: true}, entries)

@@ -285,7 +285,7 @@ func TestTracedSetTTL(t *testing.T) {
 	})
 }
 
-// A request can name the moment of the expiry. Its time to live then only matters to nodes of older versions.
+// A request can name the moment of the expiry.
 func TestMomentOfExpiry(t *testing.T) {
 	for _, settings := range []func(*topology.NamespaceSettings){nil, conditional} {
 		run(t, 3, settings, func(t *testing.T, c *cluster) {

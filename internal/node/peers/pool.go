@@ -12,7 +12,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
-	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
 // This file opens and closes links. A node always has those to its neighbours (topology.Neighbours). Any other one opens at its first use,
@@ -25,8 +24,6 @@ type peer struct {
 	// used is set if the link was used since Trim last looked, and unary counts the calls of a conn that are under way.
 	used  atomic.Bool
 	unary atomic.Int32
-	// disputed is set if gossip and the orchestrators disagreed about the node when Trim last looked.
-	disputed atomic.Bool
 
 	// Links.mu guards the rest. called is set once the node has opened a link to this one.
 	node              *topology.Node
@@ -127,9 +124,6 @@ func (p *Links) Link(node uint64) *replicaLink {
 const idleAfter = time.Minute
 
 // Trim closes the links that are idle. It is to be called often. A link that is down stays, or requests would try its node again.
-//
-// It also opens a link to a node that the orchestrators keep calling healthy although gossip has lost it. Those of earlier releases
-// believe in a node's death only if most nodes say that they cannot reach it.
 func (p *Links) Trim() {
 	p.mu.Lock()
 	due := p.mu.topology != nil && time.Since(p.mu.trimmed) >= idleAfter
@@ -141,10 +135,6 @@ func (p *Links) Trim() {
 		return
 	}
 	for node, e := range *p.peers.Load() {
-		disputed := p.GossipState(node) == "dead" && p.cfg.Health(node).GetState() == topologyv1.NodeHealth_STATE_HEALTHY
-		if e.disputed.Swap(disputed) && disputed {
-			p.Link(node)
-		}
 		p.mu.Lock()
 		if l := e.link.Load(); l != nil && l.Up() && !e.used.Swap(false) && e.unary.Load() == 0 && !e.neighbour {
 			p.replace(node, l, nil)

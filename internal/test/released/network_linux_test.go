@@ -112,7 +112,8 @@ func (n *network) launch(cmd *exec.Cmd, variables ...string) *daemon {
 	d := &daemon{cmd, log.Name()}
 	n.t.Cleanup(func() {
 		_ = d.stop() // the test may have stopped it
-		if said := d.said(); n.t.Failed() {
+		if n.t.Failed() {
+			said := d.said()
 			n.t.Logf("the log of %s ends with:\n%s", cmd, said[max(0, len(said)-2000):])
 		}
 	})

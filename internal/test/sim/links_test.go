@@ -104,19 +104,3 @@ func TestANodeHangsAmongStrangers(t *testing.T) {
 		}
 	})
 }
-
-// Orchestrators of earlier releases need these links to believe that a node is dead.
-func TestLinksDecideAboutANodeThatOnlyGossipHasLost(t *testing.T) {
-	world(t, twelveNodes, func(t *testing.T, w *sim.World) {
-		top := topologyNow(t, w)
-		mute := top.Resolve("node12")
-		time.Sleep(2*time.Minute + 5*time.Second)
-		w.Mute(mute.Name, func(string) bool { return true })
-		time.Sleep(3 * time.Minute)
-		for _, n := range top.Nodes {
-			if got := linksOf(w, top, n.Name); n.Name != mute.Name && !slices.Contains(got, mute.Incarnation) {
-				t.Errorf("%s has links to %v", n.Name, got)
-			}
-		}
-	})
-}
