@@ -42,7 +42,8 @@ behind.`,
 			}
 			t := v.Topology
 			a, b, warning := t.Namespace(args[0]), t.Namespace(args[1]), ""
-			if _, _, _, err := t.RenamedNamespace(args[0], args[1], true); err != nil {
+			// A namespace that is growing with the cluster gives way, which only the leader can tell.
+			if _, _, _, err := t.RenamedNamespace(args[0], args[1], true); err != nil && kverror.AsError(err).Reason != "NAMESPACE_CHANGING" {
 				return kverror.AsError(err)
 			}
 			if !allowDifferences {
