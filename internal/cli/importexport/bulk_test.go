@@ -261,8 +261,8 @@ func testImportSmallBatches(t *testing.T, f *clitest.Cluster) {
 	for i := range 300 {
 		fmt.Fprintf(&in, "%03d\t%s\n", i, strings.Repeat("v", i%90))
 	}
-	in.WriteString("abcd\t" + strings.Repeat("v", 100) + "\n") // fits as a value, not as a batch
-	f.Run("import", clitest.File(t, in.String()), "--format", "tsv").Want(t, 1, "line 301: batch has 104 bytes: the limit is 100", "300 keys stored, 0 duplicates, 1 refused")
+	in.WriteString("abcd\t" + strings.Repeat("v", 100) + "\n") // fits only as a batch of its own
+	f.Run("import", clitest.File(t, in.String()), "--format", "tsv").Want(t, 0, "301 keys stored, 0 duplicates, 0 refused")
 }
 
 // TestImportOrder: batches are in flight at once, and yet the last row of each key
