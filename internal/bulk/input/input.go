@@ -217,16 +217,19 @@ func find(name string) (encoding.Encoding, error) {
 	return e, nil
 }
 
-// RefuseNUL returns an error if the first line of a text contains a NUL byte. UTF-16 without a byte order mark does, and is often
-// valid UTF-8 as well, so that it would be stored with a NUL after each letter.
+// RefuseNUL returns an error if a NUL byte is at the start of a text, or at the end of its first line. UTF-16 without a byte order
+// mark has one there, and is often valid UTF-8 as well, so that it would be stored with a NUL after each letter. Binary values may
+// have NUL bytes elsewhere.
 func RefuseNUL(text Text) error {
 	_, _ = text.Peek(1)
 	head, _ := text.Peek(text.Buffered())
+	nul := []byte{0}
 	line, rest, _ := bytes.Cut(head, []byte{'\n'})
-	if bytes.IndexByte(line, 0) < 0 && !bytes.HasPrefix(rest, []byte{0}) { // a line of UTF-16LE ends with \n and NUL
+	firstLetter := head[:min(2, len(head))]
+	if !bytes.Contains(firstLetter, nul) && !bytes.HasSuffix(line, nul) && !bytes.HasPrefix(rest, nul) {
 		return nil
 	}
-	return errors.New("line 1 contains a NUL byte: if the file is in UTF-16 without a byte order mark, use --encoding utf-16le or utf-16be; " +
+	return errors.New("line 1 begins or ends with a NUL byte: if the file is in UTF-16 without a byte order mark, use --encoding utf-16le or utf-16be; " +
 		"--encoding bytes stores the bytes unchanged")
 }
 
