@@ -17,6 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -24,6 +25,8 @@ import (
 type large struct {
 	adminv1.UnimplementedControlServiceServer
 	adminv1.UnimplementedStatusServiceServer
+	adminv1.UnimplementedUsageServiceServer
+	kvv1.UnimplementedFeedServiceServer
 	t    *topology.Topology
 	down []uint64
 }
@@ -43,6 +46,7 @@ func serveLarge(t *testing.T, nodes, vnodes int, down ...uint64) string {
 		})
 	}
 	top.Namespaces = top.FoundingNamespaces(3)
+	top.Namespaces[0].ID = topology.FoundingNamespaceID
 	slots, err := placement.Widen(nil, vnodes, topology.Convert(top.Nodes, func(n topology.Node) placement.Node { return placement.NodeOf(&n) }), 3)
 	for _, of := range slots {
 		top.Ring = append(top.Ring, topology.Vnode{ChangedEpoch: 1, Slots: topology.Convert(of, func(n uint64) topology.Slot {
@@ -58,6 +62,8 @@ func serveLarge(t *testing.T, nodes, vnodes int, down ...uint64) string {
 	server := rpc.Transport{}.NewServer()
 	adminv1.RegisterControlServiceServer(server, &large{t: top, down: down})
 	adminv1.RegisterStatusServiceServer(server, &large{t: top})
+	adminv1.RegisterUsageServiceServer(server, &large{t: top})
+	kvv1.RegisterFeedServiceServer(server, &large{t: top})
 	go func() { _ = server.Serve(l) }()
 	pages := httptest.NewServer(console.New(console.Config{
 		Name: "node1", Endpoints: []string{l.Addr().String()}, Transport: rpc.Transport{Dial: rpc.NetDialer},
@@ -121,7 +127,19 @@ func (c *large) ListOperations(context.Context, *adminv1.ListOperationsRequest) 
 }
 
 func (c *large) GetNodeUse(context.Context, *adminv1.GetNodeUseRequest) (*adminv1.GetNodeUseResponse, error) {
-	return &adminv1.GetNodeUseResponse{Vnodes: []*adminv1.VnodeUse{{NamespaceId: c.t.Namespaces[0].ID, Bytes: 41 << 30, Records: 38_000_000}}}, nil
+	return &adminv1.GetNodeUseResponse{Vnodes: []*adminv1.VnodeUse{{NamespaceId: c.t.Namespaces[0].ID, Bytes: 41 << 30, Records: 38_000_000, Keys: 38_000_000}}}, nil
+}
+
+func (c *large) GetHotKeys(context.Context, *adminv1.GetHotKeysRequest) (*adminv1.GetHotKeysResponse, error) {
+	return &adminv1.GetHotKeysResponse{}, nil
+}
+
+func (c *large) GetNamespaceUse(context.Context, *adminv1.GetNamespaceUseRequest) (*adminv1.GetNamespaceUseResponse, error) {
+	return &adminv1.GetNamespaceUseResponse{}, nil
+}
+
+func (c *large) ListWatches(context.Context, *kvv1.ListWatchesRequest) (*kvv1.ListWatchesResponse, error) {
+	return &kvv1.ListWatchesResponse{}, nil
 }
 
 func TestHundredsOfNodes(t *testing.T) {
