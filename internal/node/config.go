@@ -94,7 +94,7 @@ type Config struct {
 	Fatal func(error) `yaml:"-"`
 	// Restart begins a restart of the process by ending the context of Run. It returns an error if the
 	// process could not start again. Nil if the process cannot be restarted.
-	Restart func(context.Context) error `yaml:"-"`
+	Restart func(context.Context, topology.Version) error `yaml:"-"`
 	// Seams holds what simulations replace. Production uses the zero value.
 	Seams Seams `yaml:"-"`
 }

@@ -482,6 +482,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterTunnelServiceServer(n.server, rpc.NewTunnel(n.transport.Dial, n.tunnelTarget))
 	adminv1.RegisterProcessServiceServer(n.server, rpc.Process{
 		Name: n.cfg.Name, Software: n.cfg.Software, RunID: n.registrar.bootID, Started: n.started, Ready: n.ready, BeginRestart: n.cfg.Restart,
+		Topology: n.fence.Topology,
 	})
 	n.updateHealth()
 	n.workers.Go(func() {

@@ -22,6 +22,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/cmd/internal/shutdown"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
 	"github.com/kvasirdb/kvasir/internal/sys/onceflag"
@@ -65,8 +66,8 @@ type Host struct {
 	Fatal func(error)
 	// Restart checks whether the program could start again, and a moment later ends the context of Run. When Run
 	// returns nil, the process runs the program again, in the version that is on disk then. For a supervisor it
-	// remains the same process.
-	Restart func(context.Context) error
+	// remains the same process. The program must support the version of the cluster.
+	Restart func(context.Context, topology.Version) error
 	// AdminPages adds the paths of the process to the pages of the admin port.
 	AdminPages func(shutdown.Pages) shutdown.Pages
 }
@@ -227,8 +228,8 @@ func (p Program[C]) serve(ctx context.Context, s settings[C], file string, stder
 			logger.Error("ending because of an error", "err", err)
 			os.Exit(1)
 		},
-		Restart: func(ctx context.Context) error {
-			if err := checkReexec(ctx, path, os.Args[1:]); err != nil {
+		Restart: func(ctx context.Context, cluster topology.Version) error {
+			if err := checkReexec(ctx, path, os.Args[1:], cluster); err != nil {
 				return err
 			}
 			time.AfterFunc(answerFirst, func() { end(errReexec) })
@@ -250,27 +251,33 @@ func (p Program[C]) serve(ctx context.Context, s settings[C], file string, stder
 
 func (p Program[C]) configCommands(read func() (settings[C], error)) *cobra.Command {
 	parent := &cobra.Command{Use: "config", Short: "Check or print the settings that a start would use"}
-	parent.AddCommand(
-		&cobra.Command{
-			Use: "validate", Short: "Check the settings and the files that they name; exit code 2 if one is bad", Args: noArgs,
-			RunE: func(cmd *cobra.Command, _ []string) error {
-				s, err := read()
-				if err != nil {
-					return err
+	var cluster uint32
+	validate := &cobra.Command{
+		Use: "validate", Short: "Check the settings and the files that they name; exit code 2 if one is bad", Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := topology.Version(cluster).CheckSupported(topology.MaxVersion); err != nil {
+				return badInput{err}
+			}
+			s, err := read()
+			if err != nil {
+				return err
+			}
+			if p.Network != nil {
+				if w := p.Network(cmd.Context(), &s.cfg); w != "" {
+					s.warnings = append(s.warnings, w)
 				}
-				if p.Network != nil {
-					if w := p.Network(cmd.Context(), &s.cfg); w != "" {
-						s.warnings = append(s.warnings, w)
-					}
-				}
-				s.printLimits(cmd.ErrOrStderr())
-				if err := p.Files(&s.cfg); err != nil {
-					return badInput{err}
-				}
-				fmt.Fprintln(cmd.ErrOrStderr(), "the configuration is valid")
-				return nil
-			},
+			}
+			s.printLimits(cmd.ErrOrStderr())
+			if err := p.Files(&s.cfg); err != nil {
+				return badInput{err}
+			}
+			fmt.Fprintln(cmd.ErrOrStderr(), "the configuration is valid")
+			return nil
 		},
+	}
+	validate.Flags().Uint32Var(&cluster, clusterVersionFlag, 0, "also check that this program supports a cluster of this version")
+	parent.AddCommand(
+		validate,
 		&cobra.Command{
 			Use: "print", Short: "Print the settings as YAML, with the defaults and without secrets", Args: noArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {

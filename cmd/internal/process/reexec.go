@@ -7,9 +7,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
 const (
@@ -45,14 +48,25 @@ func self() (string, error) {
 	return called, nil
 }
 
-// checkReexec lets the program that is on disk now check the settings that are on disk now. If it refuses them, the
-// process must continue instead of ending.
-func checkReexec(ctx context.Context, path string, args []string) error {
+// clusterVersionFlag is a flag of config validate.
+const clusterVersionFlag = "cluster-version"
+
+// checkReexec lets the program that is on disk now check the settings that are on disk now, and the version of the cluster. If it
+// refuses them, the process must continue instead of ending.
+func checkReexec(ctx context.Context, path string, args []string, cluster topology.Version) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, path, append([]string{"config", "validate"}, args...)...).CombinedOutput()
-	if err != nil {
+	validate := func(flags ...string) ([]byte, error) {
+		return exec.CommandContext(ctx, path, slices.Concat([]string{"config", "validate"}, args, flags)...).CombinedOutput()
+	}
+	if out, err := validate(); err != nil {
 		return fmt.Errorf("%s config validate: %w: %s", path, err, strings.TrimSpace(string(out)))
+	}
+	if cluster <= topology.MinVersion { // the previous release lacks the flag
+		return nil
+	}
+	if _, err := validate(fmt.Sprintf("--%s=%d", clusterVersionFlag, cluster)); err != nil {
+		return fmt.Errorf("%s does not support cluster version %d, which never falls: install the newer programs again (%w)", path, cluster, err)
 	}
 	return nil
 }

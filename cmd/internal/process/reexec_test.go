@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -55,7 +56,7 @@ func server(what string) int {
 				return err
 			}
 		}
-		if err := h.Restart(ctx); err != nil {
+		if err := h.Restart(ctx, topology.MaxVersion); err != nil {
 			return fmt.Errorf("refused: %w", err)
 		}
 		<-ctx.Done()

@@ -124,7 +124,7 @@ func writeCluster(w io.Writer, v *view.Cluster) {
 	}
 	health := v.Assess()
 	display.Fields(w, append([]string{
-		"cluster", t.ClusterID, "cluster version", v.VersionText(), "epoch", topology.EpochString(t.Epoch), "ring", ring, "answered by", v.AnsweredBy, "health", health.Status,
+		"cluster", t.ClusterID, "version", v.VersionText(), "epoch", topology.EpochString(t.Epoch), "ring", ring, "answered by", v.AnsweredBy, "health", health.Status,
 	}, versionsOf(v)...)...)
 	display.Paragraph(w, health.ControlProblems)
 	if len(v.Nodes) > 0 {

@@ -104,7 +104,7 @@ type Config struct {
 	Fatal func(error) `yaml:"-"`
 	// Restart begins a restart of the process by ending the context of Run. It returns an error if
 	// the process could not start again. It is nil if the process cannot be restarted.
-	Restart func(context.Context) error `yaml:"-"`
+	Restart func(context.Context, topology.Version) error `yaml:"-"`
 	// Seams holds what simulations replace. The zero value is for production.
 	Seams Seams `yaml:"-"`
 }

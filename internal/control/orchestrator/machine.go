@@ -17,9 +17,9 @@ import (
 type machine struct {
 	state  atomic.Pointer[clusterstate.State] // nil until the cluster is founded
 	recent topology.Recent
-	// supported is the highest cluster version that may be applied. fatal ends the process.
-	supported topology.Version
-	fatal     func(error)
+	// seams say which cluster versions may be applied. fatal ends the process.
+	seams Seams
+	fatal func(error)
 	changes
 }
 
@@ -68,7 +68,7 @@ func (m *machine) Apply(_ uint64, command []byte) any {
 	if err != nil {
 		return applied{next, result, err}
 	}
-	if err := next.Topology.Version.CheckSupported(m.supported); err != nil {
+	if err := next.Topology.Version.CheckSupported(m.seams.version()); err != nil {
 		m.fatal(err)
 		return applied{err: err}
 	}
@@ -82,7 +82,7 @@ func (m *machine) checkCommand(command []byte) error {
 	if proto.Unmarshal(command, &cmd) != nil {
 		return nil
 	}
-	return topology.Version(cmd.GetLevel()).CheckSupported(m.supported)
+	return topology.Version(cmd.GetLevel()).CheckSupported(m.seams.version())
 }
 
 // Snapshot implements raftgroup.StateMachine.
@@ -108,7 +108,7 @@ func (m *machine) Restore(snapshot []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := s.Topology.Version.CheckSupported(m.supported); err != nil {
+	if err := s.Topology.Version.CheckSupported(m.seams.version()); err != nil {
 		return err
 	}
 	m.set(s)

@@ -98,7 +98,7 @@ func Start(cfg Config) (*Orchestrator, error) {
 	cfg.Seams.setDefaults(security)
 	o := &Orchestrator{
 		cfg: cfg, transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger}, started: time.Now(),
-		machine: &machine{supported: cfg.Seams.version(), fatal: cfg.Fatal}, stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
+		machine: &machine{seams: cfg.Seams, fatal: cfg.Fatal}, stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	self, _ := cfg.Self()
 	o.transport.Ports = &port.Set{
@@ -305,6 +305,7 @@ func (o *Orchestrator) startServer(guard *access.Guard) {
 	adminv1.RegisterPositionServiceServer(o.server, o.positions)
 	adminv1.RegisterProcessServiceServer(o.server, rpc.Process{
 		Name: o.cfg.Name, Software: o.cfg.Software, RunID: rand.Text(), Started: o.started, Ready: o.refusal, BeginRestart: o.cfg.Restart,
+		Topology: o.machine.topology,
 	})
 	topologyv1.RegisterTopologyServiceServer(o.server, topologyService{o: o})
 	o.workers.Go(func() {

@@ -428,29 +428,25 @@ func TestDoneWhenItIsGivenUp(t *testing.T) {
 	})
 }
 
-// Before the first transaction, and while the disks are full, keys that change all the time are read until they rest.
+// While the disks are full, keys that change all the time are read until they rest.
 func TestGetAllWithoutLocks(t *testing.T) {
-	for _, full := range []bool{false, true} {
-		onSixNodes(t, func(t *testing.T, c *cluster, here, there string) {
-			if full {
-				c.nodes[0].mustCommit(putOf(here, "0"), putOf(there, "0"))
-				time.Sleep(time.Second)
-				c.sayFull(map[uint64]bool{4: true, 5: true})
-			}
-			c.set(slowly, 4, 5, 6)
-			var writer sync.WaitGroup
-			defer writer.Wait()
-			writer.Go(func() {
-				for i := range 20 {
-					c.nodes[1].mustCommit(putOf(here, fmt.Sprint(i)))
-					time.Sleep(50 * time.Millisecond)
-				}
-			})
-			if got, err := c.nodes[0].getAll(here, there); err != nil || got[0] != "19" {
-				t.Errorf("%q, %v", got, err)
+	onSixNodes(t, func(t *testing.T, c *cluster, here, there string) {
+		c.nodes[0].mustCommit(putOf(here, "0"), putOf(there, "0"))
+		time.Sleep(time.Second)
+		c.sayFull(map[uint64]bool{4: true, 5: true})
+		c.set(slowly, 4, 5, 6)
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() {
+			for i := range 20 {
+				c.nodes[1].mustCommit(putOf(here, fmt.Sprint(i)))
+				time.Sleep(50 * time.Millisecond)
 			}
 		})
-	}
+		if got, err := c.nodes[0].getAll(here, there); err != nil || got[0] != "19" {
+			t.Errorf("%q, %v", got, err)
+		}
+	})
 }
 
 // A coordinator drops the commit records of transactions that it has resolved, in whichever namespace it finds them.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
@@ -67,9 +68,9 @@ func (c *Cluster) software(name, first string) string {
 	return first
 }
 
-func (c *Cluster) restarter(name string) func(context.Context) error {
+func (c *Cluster) restarter(name string) func(context.Context, topology.Version) error {
 	r := &c.restarts
-	return func(context.Context) error {
+	return func(context.Context, topology.Version) error {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if r.check != nil {

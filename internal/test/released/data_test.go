@@ -184,11 +184,17 @@ func (c *cluster) reported(namespace string) string {
 	}
 }
 
+// outdated are the fields that an upgrade changes: it turns chained rounds on in every conditional namespace.
+var outdated = []string{"one_round_trip", "changed_epoch"}
+
 // lost returns what a document has and a later one has not, or otherwise. Fields may be added.
 func lost(path string, before, after any) (out []string) {
 	switch b := before.(type) {
 	case map[string]any:
 		if a, ok := after.(map[string]any); ok {
+			for _, key := range outdated {
+				delete(b, key)
+			}
 			for key := range b {
 				out = append(out, lost(path+"."+key, b[key], a[key])...)
 			}

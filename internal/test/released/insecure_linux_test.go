@@ -81,6 +81,9 @@ func TestRollWithoutTLS(t *testing.T) {
 		daemons["node3"] = n.launch(n.on(3, "kvnode", withoutFile...))
 		rollAll := func(lineInFiles string) {
 			for name, settings := range files {
+				if lineInFiles != "" && strings.HasPrefix(name, "orch") {
+					settings += "hold_version: 10\n"
+				}
 				n.settingsFile(name, settings+lineInFiles)
 			}
 			n.kvctl("cluster", "roll")

@@ -149,6 +149,13 @@ func roll(t *testing.T, from int) {
 	replace(t, buildToday(t), bin)
 	c.kvctl("cluster", "roll")
 	await.Until(t, "the version rises", func() bool { return c.version(bin) == int(topology.MaxVersion) })
+	replace(t, released, bin)
+	for _, name := range []string{"node1", "orch1"} {
+		if _, err := c.run(bin, "", "cluster", "roll", name); err == nil || !strings.Contains(err.Error(), "does not support cluster version") {
+			t.Errorf("the way back of %s, after the version has risen: %v", name, err)
+		}
+	}
+	replace(t, buildToday(t), bin)
 	c.kvctl("namespace", "set", "default", "--feed", "1h")
 	mirrored(t, today)
 	end()

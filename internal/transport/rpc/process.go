@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -21,7 +22,9 @@ type Process struct {
 	Ready func() error
 	// BeginRestart begins the restart and returns, or returns why this process cannot restart. Nil if the
 	// process can never restart itself.
-	BeginRestart func(context.Context) error
+	BeginRestart func(context.Context, topology.Version) error
+	// Topology returns the one that the process has. It is called only while the process is ready.
+	Topology func() *topology.Topology
 }
 
 // GetProcess describes the process.
@@ -50,7 +53,7 @@ func (p Process) Restart(ctx context.Context, r *adminv1.RestartRequest) (*admin
 	if err := p.Ready(); err != nil {
 		return nil, refuse(kverror.ReasonNotReady, "%s does not serve: %s", p.Name, err)
 	}
-	if err := p.BeginRestart(ctx); err != nil {
+	if err := p.BeginRestart(ctx, p.Topology().Version); err != nil {
 		return nil, refuse(kverror.ReasonCannotRestart, "%s goes on, as it could not start again: %s", p.Name, err)
 	}
 	return &adminv1.RestartResponse{}, nil
