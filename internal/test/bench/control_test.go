@@ -257,7 +257,8 @@ func (n *simulated) register(transport rpc.Transport, name, zone string) error {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		resp, err := adminv1.NewControlServiceClient(cc).RegisterNode(ctx, &adminv1.RegisterNodeRequest{
-			Name: name, Zone: zone, Role: topologyv1.Role_ROLE_DATA, Address: n.address, AdminAddress: n.address,
+			Level: uint32(topology.MaxVersion),
+			Name:  name, Zone: zone, Role: topologyv1.Role_ROLE_DATA, Address: n.address, AdminAddress: n.address,
 			GossipAddress: n.reserved.Addr().String(), DataId: "data-of-" + name, Boot: 1, BootId: "boot-of-" + name,
 		})
 		cancel()

@@ -510,7 +510,7 @@ func TestSpare(t *testing.T) {
 func TestNameInUse(t *testing.T) {
 	world(t, sim.Config{Seed: 11, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		_, err := w.Control("orch1").RegisterNode(context.Background(), &adminv1.RegisterNodeRequest{
-			Name: "node1", Zone: "z1", Role: topologyv1.Role_ROLE_DATA, Address: "10.9.9.9:1", DataId: "another", Boot: 1, BootId: "x",
+			Name: "node1", Zone: "z1", Role: topologyv1.Role_ROLE_DATA, Address: "10.9.9.9:1", DataId: "another", Boot: 1, BootId: "x", Level: uint32(topology.MaxVersion),
 		})
 		wantReason(t, err, codes.AlreadyExists, "NAME_IN_USE")
 	})
@@ -550,7 +550,7 @@ func TestOldCopyOfOrchestrator(t *testing.T) {
 		_, err := create(w.Control("orch1"), "b", nil)
 		wantReason(t, err, codes.DataLoss, "EPOCH_REGRESSION")
 		_, err = w.Control("orch1").RegisterNode(context.Background(), &adminv1.RegisterNodeRequest{
-			Name: "new", Zone: "z1", Role: topologyv1.Role_ROLE_DATA, Address: "10.9.9.9:1", DataId: "new", Boot: 1, BootId: "x",
+			Name: "new", Zone: "z1", Role: topologyv1.Role_ROLE_DATA, Address: "10.9.9.9:1", DataId: "new", Boot: 1, BootId: "x", Level: uint32(topology.MaxVersion),
 		})
 		wantReason(t, err, codes.DataLoss, "EPOCH_REGRESSION")
 		want(t, c, "k", "v")
@@ -611,7 +611,7 @@ func TestOneNameAtOnce(t *testing.T) {
 	world(t, sim.Config{Seed: 14, Nodes: 3, Orchestrators: 3}, func(t *testing.T, w *sim.World) {
 		register := func(orch, dataID string) error {
 			_, err := w.Control(orch).RegisterNode(context.Background(), &adminv1.RegisterNodeRequest{
-				Name: "twin", Zone: "z1", Role: topologyv1.Role_ROLE_DATA, Address: "10.9.9.9:1", DataId: dataID, Boot: 1, BootId: "x",
+				Name: "twin", Zone: "z1", Role: topologyv1.Role_ROLE_DATA, Address: "10.9.9.9:1", DataId: dataID, Boot: 1, BootId: "x", Level: uint32(topology.MaxVersion),
 			})
 			return err
 		}
