@@ -1,6 +1,7 @@
 package redis_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -23,7 +24,9 @@ import (
 // pages returns how many pages a namespace has.
 func (c *cluster) pages(t *testing.T, namespace string) (n int) {
 	t.Helper()
-	for _, err := range c.Scan(t.Context(), client.Range{Prefix: partition.PagePrefix(nil), KeysOnly: true}, client.Namespace(namespace), clientopt.Raw()) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // tests with large values run in the same process
+	defer cancel()
+	for _, err := range c.Scan(ctx, client.Range{Prefix: partition.PagePrefix(nil), KeysOnly: true}, client.Namespace(namespace), clientopt.Raw()) {
 		if n++; err != nil {
 			t.Fatal(err)
 		}
