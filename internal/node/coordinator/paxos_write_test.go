@@ -529,6 +529,22 @@ func (n *node) quarantine(key string) {
 	}
 }
 
+// The proposer's own replica has the record in its cache, and refuses to read it. The other two are a majority.
+func TestAProposerInQuarantine(t *testing.T) {
+	run(t, 3, conditional, func(t *testing.T, c *cluster) {
+		c.place(1, 2, 3)
+		c.publish()
+		const key = "p/k"
+		proposer := c.nodes[0]
+		proposer.quarantine(key)
+		for i := range 3 {
+			time.Sleep(time.Minute) // so that the round is not chained
+			proposer.mustPut(key, fmt.Sprint(i), "")
+		}
+		proposer.wantValue(key, "2")
+	})
+}
+
 // A replica that has lost records does not evaluate conditions. Its vnode is refused once no majority of the others is left.
 func TestConditionsInQuarantine(t *testing.T) {
 	run(t, 3, conditional, func(t *testing.T, c *cluster) {

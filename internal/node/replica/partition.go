@@ -67,8 +67,10 @@ func (f *frame) readCachedPartition(op *replicav1.Read, ballot record.Version) (
 		}
 		return nil, errNotCached
 	})
+	if err != nil {
+		dropBallot(op)
+	}
 	if err == errNotCached {
-		op.BallotTime, op.BallotIncarnation = 0, 0 // it is promised now, and would be refused a second time
 		return nil, nil
 	}
 	return reply, err

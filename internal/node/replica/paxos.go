@@ -75,10 +75,15 @@ func (f *frame) readCachedForPaxos(c *replicav1.Call, op *replicav1.Read) (*repl
 	}
 	reply, err := f.found(op, quarantines, rec)
 	if err != nil {
+		dropBallot(op)
 		return nil, err
 	}
 	return f.withState(place, reply), nil
 }
+
+// dropBallot is for a read that has got its promise and no reply, and may be served again. The replica would refuse the ballot a second
+// time, and the proposer would take that for a rival, in every round.
+func dropBallot(op *replicav1.Read) { op.BallotTime, op.BallotIncarnation = 0, 0 }
 
 // withState adds to a reply what a round has to know of the vnode. It is read later than the record, which may have been
 // removed under the present certificate.
