@@ -143,7 +143,7 @@ func (w *world) configOf(m *machine) map[string]any {
 	c := map[string]any{
 		"name": m.name, "data_dir": m.dataDir(),
 		"listen": m.address(), "admin_listen": m.ip + ":7401", "gossip_listen": m.ip + ":7402",
-		"tls": tlsFiles(w.dir),
+		"tls": tlsFiles(w.dir), "gossip_key": strings.Repeat("A", 32),
 	}
 	var addresses []string
 	var peers []map[string]any
@@ -163,7 +163,7 @@ func (w *world) configOf(m *machine) map[string]any {
 	}
 	c["raft_listen"], c["peers"], c["election_timeout"] = m.ip+":7403", peers, "500ms"
 	c["bootstrap"] = map[string]any{
-		"founding_nodes": nodeCount, "vnodes": vnodes,
+		"founding_nodes": nodeCount, "vnodes": vnodes, "access": "off",
 		"health_checks": map[string]any{"interval": "1s", "timeout": "500ms", "healthy_threshold": 2, "unhealthy_threshold": 3},
 	}
 	return c
