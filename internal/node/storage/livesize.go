@@ -166,11 +166,15 @@ func (z *LiveSizes) stored(key []byte) (valueSize, error) {
 }
 
 // Measure counts a place as of a time, in milliseconds since 1970. It visits the values that it has there, in order and as they were
-// when it began, also those that have expired. visit may block. Its arguments are valid only during the call.
-// REQUIRES: the namespace is tracked, and nobody else measures the place.
+// when it began, also those that have expired. visit may block. Its arguments are valid only during the call. It does nothing if
+// the namespace is no longer tracked.
+// REQUIRES: nobody else measures the place.
 func (z *LiveSizes) Measure(ctx context.Context, p Place, nowMillis int64, visit func(key []byte, rec *record.Record) error) error {
+	rule, tracked := z.rule(p.Namespace)
+	if !tracked {
+		return nil
+	}
 	s, l := z.store, z.entry(p)
-	rule, _ := z.rule(p.Namespace)
 	lower, upper := recordRange(p, nil, nil)
 	// With all latches held, each write is either in the iterator or in l.recent.
 	var all stripeSet

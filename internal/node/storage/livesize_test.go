@@ -69,3 +69,16 @@ func TestLiveSizeAndExpiry(t *testing.T) {
 		t.Error("a count stays that no write keeps up")
 	}
 }
+
+// A limit is lifted while a pass is under way. Without its rule, the head of a partition would look like a user's record.
+func TestAPlaceThatIsNoLongerTrackedIsNotMeasured(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	s.Sizes.Track(map[uint32]partition.Rule{1: partition.None})
+	put(t, s, write(string(partition.HeadKey(nil)), value(1, "rows")))
+	s.Sizes.Track(nil)
+	noError(t, s.Sizes.Measure(t.Context(), Place{1, 7}, 0, func(key []byte, _ *record.Record) error { return fmt.Errorf("%q is visited", key) }))
+	if size := s.Sizes.Of(Place{1, 7}); size.Measured {
+		t.Errorf("the place has the count %+v, which no write would update", size)
+	}
+}
