@@ -170,10 +170,35 @@ func (a *Assignments) waitForIngests(vnodes ...uint32) {
 	}
 }
 
-// progress is the progress of an assignment as people see it.
+// progress is what this process has done for an assignment.
 type progress struct {
 	records, bytes uint64
 	waitsFor       string
+	// filled has the namespaces that need nothing more, by their identifiers, with the ChangedEpoch that they had.
+	filled map[uint32]uint64
+}
+
+// noteFilled notes that an assignment has all that it needs of a namespace, if the assignment still holds.
+func (a *Assignments) noteFilled(as assignment, ns *topology.Namespace) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.mu.byPlace[as.place()] != as {
+		return
+	}
+	p := a.mu.progress[as.place()]
+	if p.filled == nil {
+		p.filled = map[uint32]uint64{}
+	}
+	p.filled[ns.ID] = ns.ChangedEpoch
+	a.mu.progress[as.place()] = p
+}
+
+// isFilled reports whether noteFilled was called for a namespace that has not changed since.
+func (a *Assignments) isFilled(as assignment, ns *topology.Namespace) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	epoch, ok := a.mu.progress[as.place()].filled[ns.ID]
+	return ok && epoch == ns.ChangedEpoch
 }
 
 // LoadAssignments reads the assignments that a store keeps. Errors are those of the store.
@@ -330,6 +355,7 @@ func (a *Assignments) complete(done assignment) error {
 	if all[done.place()] != done {
 		return nil // it was reassigned
 	}
+	a.updateProgress(done, func(p *progress) { p.filled = nil })
 	done.Complete = true
 	all[done.place()] = done
 	if err := a.store.SetMeta(metaAssignments, encodeAssignments(all)); err != nil {

@@ -51,7 +51,7 @@ type FillerConfig struct {
 	Load func() float64
 	// ObserveTimestamp moves the node's clock past a version that is about to be stored.
 	ObserveTimestamp func(hlc.Timestamp) error
-	// Now returns the node's clock, and Log the log of changes of a namespace. Only namespaces with a feed need them.
+	// Now returns the node's clock, and Log the log of changes of a namespace. Only namespaces with a feed need Log.
 	Now func() hlc.Timestamp
 	Log func(*topology.Namespace) (*storage.Log, error)
 	// Verify compares a place with a peer's, and returns when both hold the same.
@@ -122,6 +122,7 @@ func (f *Filler) Run(ctx context.Context) error {
 			if j.Complete || !f.isOpen(t, j) {
 				return nil
 			}
+			f.cfg.Assignments.updateProgress(j.assignment, func(p *progress) { p.waitsFor = "" })
 			defer f.streams.enter(ctx, !j.old)()
 			if f.cfg.Fence.Topology() != t {
 				return nil // a newer topology may assign something else
@@ -309,12 +310,12 @@ func (f *Filler) adoptPromises(ctx context.Context, t *topology.Topology, j job,
 	return f.cfg.Store.GC.Promise(storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, promise)
 }
 
-// fill pulls all records that a vnode lacks, and notes when it is complete.
+// fill pulls all records that a vnode lacks, and notes when it is complete. An attempt fails if one of the namespaces changes meanwhile,
+// and the next attempt continues with that namespace.
 func (f *Filler) fill(ctx context.Context, t *topology.Topology, j job) error {
-	f.cfg.Assignments.updateProgress(j.assignment, func(p *progress) { p.waitsFor = "" })
 	vacant := sourceFinder{f, t, j, map[int]sourceSet{}}.vacant(ctx, false)
 	for _, ns := range namespaces(t, j) {
-		if vacant[ns.ID] {
+		if vacant[ns.ID] || f.cfg.Assignments.isFilled(j.assignment, ns) && !mutant.On("fill-begins-again") {
 			continue
 		}
 		j := j
@@ -328,6 +329,7 @@ func (f *Filler) fill(ctx context.Context, t *topology.Topology, j job) error {
 		if err != nil {
 			return err
 		}
+		f.cfg.Assignments.noteFilled(j.assignment, ns)
 	}
 	return f.cfg.Assignments.complete(j.assignment)
 }

@@ -93,7 +93,7 @@ func fillingOf(t *testing.T, top *topology.Topology, peers replica.Peers, prepar
 	f := NewFiller(FillerConfig{
 		Self: 4, Store: store, Assignments: a, Fence: fence, Peers: peers, Logger: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(),
 		Applied: func(context.Context, uint64) (uint64, error) { return 99, nil }, Changed: func() <-chan struct{} { return nil },
-		ObserveTimestamp: func(hlc.Timestamp) error { return nil }, Interval: 5 * time.Millisecond,
+		ObserveTimestamp: func(hlc.Timestamp) error { return nil }, Now: func() hlc.Timestamp { return hlc.Max / 2 }, Interval: 5 * time.Millisecond,
 	})
 	prepare(f)
 	ctx, cancel := context.WithCancel(context.Background())

@@ -3,6 +3,7 @@ package handoff
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -39,11 +40,31 @@ func (f *Filler) copyLogs(ctx context.Context, t *topology.Topology, j job, ns *
 	return log.Copied(j.Vnode, begins)
 }
 
-// copyLog copies the rows of one source, and returns after when these are all.
+// logCopyAhead is how far beyond this node's clock the rows of a source usually reach at most.
+const logCopyAhead = time.Second
+
+// copyLog copies the rows that one source has now, and returns after when these are all.
+//
+// It must not follow the end of the log, which clients may extend faster than it copies. So it stops at a time just ahead of the present.
+// The source has rows beyond that time only if a clock is wrong. They are copied first, before the present reaches them.
 func (f *Filler) copyLog(ctx context.Context, t *topology.Topology, place storage.Place, source uint64, into *storage.Log) (begins hlc.Timestamp, _ error) {
-	for after := uint64(0); !f.cfg.Store.Disk.Short(); { // else the space is for records
+	end := hlc.At(f.cfg.Now().Millis() + logCopyAhead.Milliseconds())
+	if mutant.On("log-copy-chases-its-end") {
+		end = hlc.Max - 1
+	}
+	laterBegins, err := f.copyRows(ctx, t, place, source, into, end, hlc.Max)
+	if err != nil {
+		return 0, err
+	}
+	begins, err = f.copyRows(ctx, t, place, source, into, 0, end)
+	return max(begins, laterBegins), err
+}
+
+// copyRows copies the rows of one source with times in (after, until], and returns after when the source has all rows.
+func (f *Filler) copyRows(ctx context.Context, t *topology.Topology, place storage.Place, source uint64, into *storage.Log, after, until hlc.Timestamp) (begins hlc.Timestamp, _ error) {
+	for !f.cfg.Store.Disk.Short() { // else the space is for records
 		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Changes{Changes: &replicav1.Changes{
-			Namespace: place.Namespace, Vnodes: []uint32{place.Vnode}, After: after, LimitBytes: batchBytes,
+			Namespace: place.Namespace, Vnodes: []uint32{place.Vnode}, After: uint64(after), Until: uint64(until), LimitBytes: batchBytes,
 		}}})
 		if err == nil {
 			err = f.storeRows(ctx, into, reply.GetChanges().GetRows())
@@ -54,7 +75,7 @@ func (f *Filler) copyLog(ctx context.Context, t *topology.Topology, place storag
 		for _, b := range reply.GetChanges().GetBegins() {
 			begins = max(begins, hlc.Timestamp(b))
 		}
-		if after = reply.GetChanges().GetCut(); after == 0 {
+		if after = hlc.Timestamp(reply.GetChanges().GetCut()); after == 0 {
 			return begins, nil
 		}
 	}

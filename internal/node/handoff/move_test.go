@@ -179,7 +179,7 @@ func move(t testing.TB, count, namespaces int) (from, to *mover, size int64, too
 	f := NewFiller(FillerConfig{
 		Self: 4, Store: to.store, Assignments: a, Fence: to.fence, Peers: to, Logger: slog.New(slog.DiscardHandler), Metrics: prometheus.NewRegistry(),
 		Applied: func(context.Context, uint64) (uint64, error) { return 9, nil }, Changed: func() <-chan struct{} { return nil },
-		ObserveTimestamp: func(hlc.Timestamp) error { return nil }, BytesPerSecond: 64 << 30, BatchBytes: 1 << 20, Interval: 5 * time.Millisecond,
+		ObserveTimestamp: func(hlc.Timestamp) error { return nil }, Now: func() hlc.Timestamp { return hlc.Max / 2 }, BytesPerSecond: 64 << 30, BatchBytes: 1 << 20, Interval: 5 * time.Millisecond,
 		Verify: func(context.Context, *topology.Topology, storage.Place, uint64) error { return nil },
 	})
 	ctx, cancel := context.WithCancel(context.Background())

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
@@ -40,6 +41,9 @@ type vnodeStream struct {
 	file     *storage.Ingest
 	newest   hlc.Timestamp
 	last     []byte // key of the last record that was added
+	// began is when the stream began, and unpaced is the size of the held records that are newer.
+	began   hlc.Timestamp
+	unpaced int
 }
 
 func (s *vnodeStream) place() storage.Place {
@@ -57,6 +61,7 @@ func (s *vnodeStream) run(ctx context.Context) error {
 	if done {
 		return nil
 	}
+	s.began = s.cfg.Now()
 	page := s.requestPage(from)
 	for {
 		res, err := s.receive(ctx, page)
@@ -108,7 +113,8 @@ func (s *vnodeStream) receive(ctx context.Context, page func(context.Context) (*
 	return res, nil
 }
 
-// add stores the records of a page, at the allowed rate.
+// add stores the records of a page, at the allowed rate. That rate does not apply to records that were written during the stream, or
+// the stream would never pass keys that clients append at a higher one. Those records cost the node at most what their writes have cost.
 func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error {
 	for _, e := range entries {
 		rec, err := record.Decode(e.GetRecord())
@@ -119,6 +125,9 @@ func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error
 			return fmt.Errorf("key %q is out of place", e.GetKey())
 		}
 		s.last, s.newest = e.GetKey(), max(s.newest, rec.Version.Latest())
+		if rec.Version.Latest() > s.began && !mutant.On("stream-chases-appended-keys") {
+			s.unpaced += len(e.GetKey()) + len(e.GetRecord())
+		}
 	}
 	_, size := batch(entries, math.MaxInt)
 	if s.held, s.received = append(s.held, entries...), s.received+size; s.received < s.cfg.BatchBytes || len(s.held) == 0 {
@@ -127,9 +136,10 @@ func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error
 	s.streams.noteLarge()
 	entries, s.held = s.held, nil
 	n, size := batch(entries, math.MaxInt)
-	if err := s.waitToStore(ctx, size); err != nil {
+	if err := s.waitToStore(ctx, size-s.unpaced); err != nil {
 		return localError{err}
 	}
+	s.unpaced = 0
 	s.count(s.job, n, size)
 	if s.file == nil {
 		var err error
