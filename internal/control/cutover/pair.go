@@ -123,7 +123,14 @@ func yield(s *clusterstate.State, ns topology.Namespace, peer *adminv1.GetStandb
 		// The other one has written nothing of its own up to its floor.
 		pair.Keep, pair.Moment = true, cmp.Or(noted(peer.GetPair().GetMoment()), peer.GetNamespace().GetFloor())
 	}
-	return newCommand(s, ns.Name, what).update(ns).pair(pair).Command
+	cmd := newCommand(s, ns.Name, what).update(ns).pair(pair)
+	if op := s.Conversion(ns.ID); op != nil && !mutant.On("standby-keeps-its-conversion") { // a standby gets the kind of its primary (rule 25)
+		if op.State != clusterstate.Aborting {
+			cmd = cmd.steer(op.ID, clusterstate.Aborting, fmt.Sprintf("namespace %s %s", ns.Name, what))
+		}
+		cmd = cmd.drop(s.Topology.Replacement(ns.ID)).steer(op.ID, clusterstate.Aborted, "")
+	}
+	return cmd.Command
 }
 
 // ChangePair returns the command for a request. It is nil if there is nothing to change. For a promotion, moment is the result of
