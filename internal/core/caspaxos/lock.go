@@ -131,7 +131,8 @@ func (s *State) refuse(c *Change, why Verdict, version record.Version) Outcome {
 // resolve replaces the lock by the new value (rules 3 and 5).
 func (s *State) resolve(written record.Version, at int64) {
 	l := s.lock
-	if assert.On {
+	// A round that speculates on a stale row may lock it a second time. That run is discarded, so only earlier locks count here.
+	if assert.On && l.Version.Time.Millis() < at {
 		assert.That(written.Compare(l.Version) >= 0, "a transaction is no older than its locks", written, l.Version)
 	}
 	s.rec, s.lock = l.Resolved(s.rec, written), nil
