@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -159,6 +160,9 @@ func (o partitionRound) propose() (err error) {
 	if rows.first, err = rows.firstPage(rows.declared, o.found); err != nil {
 		return err
 	}
+	if assert.On {
+		o.assertFirstPage()
+	}
 	if o.copies() {
 		o.cutCopies()
 	}
@@ -195,6 +199,23 @@ func (o partitionRound) propose() (err error) {
 	}
 	o.next, o.outcomes, o.reclaims, rows.carried, rows.locker = proposal.Head, proposal.Outcomes, proposal.Reclaims, proposal.Rows, proposal.Locker
 	return cmp.Or(err, rows.failure)
+}
+
+// maxRowHeaderBytes bounds a stored row without its key and its value.
+const maxRowHeaderBytes = 128
+
+// assertFirstPage checks the bytes of the stored rows with which a round begins.
+func (o partitionRound) assertFirstPage() {
+	rows := o.rows.first.Rows
+	sizeBytes, largest := 0, 0
+	for _, row := range rows {
+		sizeBytes += len(row.Record)
+		largest = max(largest, len(row.Record))
+	}
+	assert.That(sizeBytes-largest <= maxRoundReadBytes, "a round begins with a bounded page of rows", sizeBytes)
+	if o.changes[0].Verb == caspaxos.Copy {
+		assert.That(sizeBytes <= len(rows)*maxRowHeaderBytes, "the round of a copier reads only headers", len(rows), sizeBytes)
+	}
 }
 
 func (o partitionRound) cache() bool {

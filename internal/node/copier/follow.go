@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -57,6 +58,16 @@ func (s *step) endsBefore(timestamp uint64) bool {
 		times = 2
 	}
 	return len(s.records) >= times*stepRecords || s.bytes >= times*stepBytes
+}
+
+// assertSize checks the bounds of a step. withWaiting may have joined one that is nearly full with one that has ended within a transaction.
+func (s *step) assertSize() {
+	largest := 0
+	for _, r := range s.records {
+		largest = max(largest, sizeOf(r))
+	}
+	assert.That(len(s.records) <= 3*stepRecords, "a step has a bounded number of records", len(s.records))
+	assert.That(s.bytes-largest <= 3*stepBytes, "a step has a bounded number of bytes", s.bytes)
 }
 
 // withWaiting returns the step and some of those that wait behind it, joined where they are small. A step takes several round trips however
@@ -197,6 +208,9 @@ func (c *copier) aheadBy(w *client.Change, arrived time.Time) int64 {
 
 // take applies a step, or adds it to the redo log.
 func (c *copier) take(ctx context.Context, s *step) (err error) {
+	if assert.On {
+		s.assertSize()
+	}
 	logs := c.log != nil && !mutant.On("standby-without-log")
 	if logs {
 		err = c.log.add(ctx, s.records)
