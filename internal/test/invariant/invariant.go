@@ -74,6 +74,10 @@ const (
 	// for repair, never silently dropped.
 	BoundedQueues Name = "BoundedQueues"
 
+	// OperationsEnd: once no faults occur, each operation ends and each client is served, while the
+	// load continues.
+	OperationsEnd Name = "OperationsEnd"
+
 	// CleanStop: a process that stops waits for all its goroutines, and loses nothing acknowledged.
 	CleanStop Name = "CleanStop"
 

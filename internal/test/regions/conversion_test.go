@@ -317,33 +317,6 @@ func TestAConversionThatEndsEarly(t *testing.T) {
 	})
 }
 
-// Each seed converts a namespace back and forth, while nodes and orchestrators fail.
-func TestConversionsUnderFaults(t *testing.T) {
-	seeds(t, 2, func(t *testing.T, seed uint64) {
-		single(t, sim.Config{Seed: seed, Nodes: 4, Orchestrators: 3}, func(t *testing.T, c *cluster) {
-			rng := rand.New(rand.NewPCG(seed, 0))
-			c.do("namespace create shop --feed 10m " + []string{"--redis", "--conditional"}[seed%3/2])
-			c.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return time.Millisecond, 4 * time.Millisecond })
-			s, watch := openShop(c, "shop", seed), c.mirrored("shop")
-			defer s.close()
-			for _, rule := range []string{"tag", "none", "tag"} {
-				c.eventually("namespace set shop --wait=false --partition "+rule, "convert")
-				for range 2 {
-					time.Sleep(time.Duration(rng.IntN(9000)) * time.Millisecond)
-					mendNode, mendOrchestrator := breakNode(rng, c), breakOrchestrator(rng, c)
-					time.Sleep(time.Duration(rng.IntN(15)) * time.Second)
-					mendOrchestrator()
-					mendNode()
-				}
-				c.awaitOperation()
-			}
-			s.close()
-			s.check(c)
-			watch()
-		})
-	})
-}
-
 // Repairs and reads meet replicas of the copy that differ, while its keys keep changing.
 func TestJoinsUnderFaults(t *testing.T) {
 	seeds(t, 2, func(t *testing.T, seed uint64) {

@@ -50,6 +50,10 @@ func bubbleIn(t *testing.T, oneNetwork bool, test func(t *testing.T, start func(
 	if slow.Test(t); !replay.Inside() {
 		t.Parallel()
 	}
+	replay.IfPossible(t, func(t *testing.T) { inBubble(t, oneNetwork, test) })
+}
+
+func inBubble(t *testing.T, oneNetwork bool, test func(t *testing.T, start func(name string, cfg sim.Config) *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		var all []*cluster
 		defer func() {
@@ -247,7 +251,6 @@ func seeds(t *testing.T, usual int, test func(t *testing.T, seed uint64)) {
 		seed := uint64(max(first, 1) + i)
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			if replay.Inside() {
-				replay.SeedCrypto(t, seed)
 				test(t, seed)
 				return
 			}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
 func TestRegionsUnderFaults(t *testing.T) {
@@ -69,5 +70,32 @@ func (c *cluster) countTwice(region string, before int) {
 	})
 	if err != nil {
 		c.t.Errorf("a transaction in %s: %v", region, err)
+	}
+}
+
+func breakNode(rng *rand.Rand, c *cluster) (mend func()) {
+	node := c.nodes()[rng.IntN(len(c.nodes()))]
+	switch rng.IntN(5) {
+	case 0:
+		c.Pause(node)
+		return func() { c.Resume(node) }
+	case 1: // its writes reach one replica only
+		c.Isolate(node)
+		return func() { c.Reconnect(node) }
+	case 2:
+		c.Crash(node, sim.Kill)
+		c.Wipe(node)
+		return func() { c.Start(node); c.awaitReplacement() }
+	}
+	c.Crash(node, sim.PowerCut)
+	return func() { c.Start(node) }
+}
+
+func (c *cluster) awaitReplacement() {
+	c.t.Helper()
+	for began := time.Now(); len(c.topology().Nodes) > len(c.nodes()); time.Sleep(5 * time.Second) {
+		if time.Since(began) > 3*time.Minute {
+			c.t.Fatalf("a node is not replaced\n%s", c.kvctl("cluster status").Stdout)
+		}
 	}
 }

@@ -3,7 +3,6 @@ package regions
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -271,50 +270,25 @@ func promoteAfterAPowerCut(t *testing.T, holders int) {
 	})
 }
 
-// Each seed switches twice while nodes fail in both clusters, and then loses the site of the primary.
-func TestStandbysUnderFaults(t *testing.T) {
-	seeds(t, 2, func(t *testing.T, seed uint64) {
-		bubble(t, func(t *testing.T, start func(string, sim.Config) *cluster) {
-			rng := rand.New(rand.NewPCG(seed, 0))
-			eu, us := start("eu", sim.Config{Seed: seed}), start("us", sim.Config{Seed: seed, Vnodes: 2 * vnodes})
-			eu.Net.SetLatency(func(string, string) (base, jitter time.Duration) { return time.Millisecond, 4 * time.Millisecond })
-			eu.do("namespace create shop --feed 10m --conditional --partition " + []string{"none", "tag", "key"}[seed%3])
-			s := openShop(eu, "shop", seed)
-			defer s.close()
-			eu.do("standby add us -n shop")
-			watch := us.mirrored("shop")
-			disturb := func(c *cluster) {
-				time.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
-				mend := breakNode(rng, c)
-				time.Sleep(time.Duration(rng.IntN(15)) * time.Second)
-				mend()
-			}
-			for _, ends := range [][2]*cluster{{eu, us}, {us, eu}} {
-				from, to := ends[0], ends[1]
-				disturb(to)
-				_, _ = from.Control("orch1").ChangeStandby(t.Context(), &adminv1.ChangeStandbyRequest{Name: "shop", Change: &adminv1.ChangeStandbyRequest_Action_{Action: adminv1.ChangeStandbyRequest_ACTION_SWITCH}})
-				disturb(ends[rng.IntN(2)])
-				for range 20 {
-					if time.Sleep(15 * time.Second); to.topology().Namespace("shop").Standby.Role == topology.Primary {
-						break
-					} else if from.topology().Namespace("shop").Standby.Role == topology.Primary {
-						from.kvctl("standby switch -n shop")
-					}
-				}
-				s.at.Store(to.client)
-				from.eventually("standby ls", "the standby follows")
-			}
-			s.close()
-			s.check(eu)
-			s = openShop(eu, "shop", seed)
-			defer s.close()
-			time.Sleep(15 * time.Second)
-			mend := breakNode(rng, us)
-			time.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
-			acrossSites(eu, us, eu.Net.Cut)
-			mend()
-			us.promote("shop", s)
-			watch()
-		})
+// The operators of the old primary do not know yet that its standby was promoted.
+func TestAnOldPrimaryGivesUpItsConversion(t *testing.T) {
+	pair(t, func(t *testing.T, eu, us *cluster) {
+		eu.do("namespace create shop --redis")
+		eu.do("standby add us -n shop")
+		acrossSites(eu, us, eu.Net.Cut)
+		us.do("standby promote -n shop --yes")
+		us.do("put order 1 -n shop")
+		eu.Crash("node3", sim.Kill) // so the switch waits
+		time.Sleep(15 * time.Second)
+		eu.do("namespace set shop --partition tag --force --wait=false")
+		time.Sleep(10 * time.Second)
+
+		acrossSites(eu, us, eu.Net.Heal)
+		time.Sleep(5 * time.Second)
+		eu.Start("node3")
+		eu.eventually("get order -n shop", "1")
+		if ran := eu.kvctl("operation show " + eu.lastOperation()); !strings.Contains(ran.Stdout+ran.Stderr, "is a standby now") {
+			t.Errorf("the operation does not say why it has ended: %+v", ran)
+		}
 	})
 }

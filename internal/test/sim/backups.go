@@ -119,7 +119,7 @@ type keeper struct {
 	moments *moments
 }
 
-func (c RunConfig) backups() bool { return c.Seed%4 == 2 || c.reports() }
+func (c RunConfig) backups() bool { return c.Has(Backups) || c.reports() }
 
 // startBackups returns nil in runs without backups.
 func (r *run) startBackups() *keeper {

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -83,6 +84,9 @@ func (c *Checker) replicasEqual(t *topology.Topology, disks map[uint64]disk, now
 					c.h.violate(invariant.OnlyOwnersServe, "%s still holds %d records of vnode %d of namespace %s, which it has handed over", t.NodeName(n), len(d[at]), v, ns.Name)
 				}
 			}
+			if !isJudgedOnDisk(ns.Name) {
+				continue
+			}
 			keys := map[string]bool{}
 			for _, n := range nodes {
 				for k := range disks[n][at] {
@@ -94,6 +98,12 @@ func (c *Checker) replicasEqual(t *topology.Topology, disks map[uint64]disk, now
 			}
 		}
 	}
+}
+
+// isJudgedOnDisk is false for the namespaces of tenants, with their copies, and for the progress of links, which is written all the time.
+func isJudgedOnDisk(namespace string) bool {
+	first, _, _ := strings.Cut(namespace, "-")
+	return !isTenant(first) && namespace != topology.LinksNamespace
 }
 
 func (c *Checker) copiesEqual(t *topology.Topology, p Place, at copyOf, nodes []uint64, disks map[uint64]disk, now time.Time) {

@@ -45,6 +45,8 @@ type loops struct {
 		living     map[uint64]int // incarnations that may not be given up
 		// headless are the times without a majority. The last one may not have ended.
 		headless []headless
+		// recovered is when the orchestrators were last recovered.
+		recovered time.Time
 	}
 }
 
@@ -73,10 +75,27 @@ func newLoops(r *run) *loops {
 	return l
 }
 
+// forget drops what was agreed on, as a recovery of the orchestrators does. l may be nil.
+func (l *loops) forget() {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	clear(l.mu.changes)
+	clear(l.mu.unhealthy)
+	clear(l.mu.ops)
+	clear(l.mu.provisions)
+	l.mu.recent, l.mu.last, l.mu.recovered = nil, 0, time.Now()
+}
+
 func (l *loops) watch(ctx context.Context) {
 	var watching sync.WaitGroup
 	for _, name := range l.r.orchestrators() {
-		watching.Go(func() { l.stream(ctx, name) })
+		orchestrator := topologyv1.NewTopologyServiceClient(l.r.conns[name])
+		watching.Go(func() {
+			followTopology(ctx, orchestrator, func(t *topology.Topology) { l.r.topologies.see(name, t.Proto()) })
+		})
 	}
 	watching.Go(func() { l.sample(ctx) })
 	rng := l.r.w.stream("control loops")
@@ -85,28 +104,6 @@ func (l *loops) watch(ctx context.Context) {
 		time.Sleep(100 * time.Millisecond)
 	}
 	watching.Wait()
-}
-
-// stream judges every topology that an orchestrator sends.
-func (l *loops) stream(ctx context.Context, name string) {
-	for ctx.Err() == nil {
-		stream, err := topologyv1.NewTopologyServiceClient(l.r.conns[name]).WatchTopology(ctx, &topologyv1.WatchTopologyRequest{})
-		t := &topology.Topology{}
-		for err == nil {
-			var m *topologyv1.WatchTopologyResponse
-			if m, err = stream.Recv(); err != nil {
-				break
-			}
-			known := t.Epoch
-			if t, err = topology.Updated(t, m); err == nil && t.Epoch != known {
-				l.r.topologies.see(name, t.Proto())
-			}
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(300 * time.Millisecond):
-		}
-	}
 }
 
 // sample notes the times without a majority.
@@ -227,7 +224,9 @@ func (l *loops) follow(ctx context.Context, rng *rand.Rand) {
 		l.mu.recent = l.mu.recent[1:]
 	}
 	for i := range calls {
-		l.call(&calls[i], calls[:i], asked)
+		if calls[i].began.After(l.mu.recovered) {
+			l.call(&calls[i], calls[:i], asked)
+		}
 	}
 }
 
@@ -239,6 +238,9 @@ func (l *loops) broke(format string, args ...any) {
 // operation judges a new operation.
 // REQUIRES: l.mu is held.
 func (l *loops) operation(op *topologyv1.Operation) {
+	if op.GetKind() == clusterstate.KindConvert { // it runs beside the others
+		return
+	}
 	_, known := l.mu.ops[op.GetId()]
 	l.mu.ops[op.GetId()] = op
 	if known {
@@ -495,7 +497,7 @@ func (l *loops) unrest() string {
 		return why
 	}
 	for i := range t.Nodes {
-		if !t.HasDataOn(t.Nodes[i].Incarnation) {
+		if t.Nodes[i].Role == topology.Data && !t.HasDataOn(t.Nodes[i].Incarnation) {
 			return fmt.Sprintf("%s has no slot", t.Nodes[i].Name)
 		}
 	}

@@ -13,12 +13,20 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
+// world runs a test with a cluster, in a process of its own if that can replay.
 func world(t *testing.T, cfg sim.Config, test func(t *testing.T, w *sim.World)) {
+	t.Helper()
+	replay.IfPossible(t, func(t *testing.T) { worldInThisProcess(t, cfg, test) })
+}
+
+// worldInThisProcess is world for a test that needs several, and so calls replay.IfPossible itself.
+func worldInThisProcess(t *testing.T, cfg sim.Config, test func(t *testing.T, w *sim.World)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		w := sim.New(t, cfg)

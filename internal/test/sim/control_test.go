@@ -23,6 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -465,12 +466,16 @@ func TestDataDirectoriesAndIncarnations(t *testing.T) {
 }
 
 func TestDataDirectoryOfAnotherCluster(t *testing.T) {
+	replay.IfPossible(t, startWithAForeignDirectory)
+}
+
+func startWithAForeignDirectory(t *testing.T) {
 	var foreign *vfs.MemFS
-	world(t, sim.Config{Seed: 8, Nodes: 1, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+	worldInThisProcess(t, sim.Config{Seed: 8, Nodes: 1, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		w.Stop("node1")
 		foreign = w.CopyDisk("node1")
 	})
-	world(t, sim.Config{Seed: 9, Nodes: 1, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+	worldInThisProcess(t, sim.Config{Seed: 9, Nodes: 1, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
 		w.Stop("node1")
 		w.SetDisk("node1", foreign)
 		err := w.TryStart("node1")

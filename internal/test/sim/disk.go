@@ -24,7 +24,7 @@ const (
 	DiskFull
 )
 
-// The space of a simulated disk. The ballast is small, because every crash copies it.
+// The space that a disk without a capacity shows. The ballast is small, because every crash copies it.
 const (
 	diskBytes     = 8 << 20
 	diskFreeBytes = 6 << 20
@@ -53,7 +53,9 @@ func (d *trouble) set(f DiskFault) {
 
 func (d *trouble) is(f DiskFault) bool { return DiskFault(d.fault.Load()) == f }
 
-func (d *trouble) fails(op errorfs.Op) error {
+// fails returns the error of an operation. exhausted says that the disk has no room left, whatever its fault.
+func (d *trouble) fails(op errorfs.Op, exhausted bool) error {
+	full := exhausted
 	switch DiskFault(d.fault.Load()) {
 	case LogBroken:
 		if strings.HasSuffix(op.Path, ".log") && writes(op.Kind) {
@@ -65,14 +67,14 @@ func (d *trouble) fails(op errorfs.Op) error {
 			d.left.Store(ballastWrites)
 			return nil
 		}
-		full := takesSpace(op.Kind) && d.left.Add(-1) < 0
-		if strings.Contains(op.Path, "MANIFEST-") && writes(op.Kind) {
-			full = d.failsInManifest(op.Kind, full)
-		}
-		if full {
-			d.hits.Add(1)
-			return syscall.ENOSPC
-		}
+		full = takesSpace(op.Kind) && d.left.Add(-1) < 0
+	}
+	if strings.Contains(op.Path, "MANIFEST-") && writes(op.Kind) {
+		full = d.failsInManifest(op.Kind, full)
+	}
+	if full {
+		d.hits.Add(1)
+		return syscall.ENOSPC
 	}
 	return nil
 }
@@ -122,7 +124,9 @@ func (in *instance) slowed(fs vfs.FS) vfs.FS {
 
 type faultyDisk struct {
 	vfs.FS
-	trouble *trouble
+	p *process
+	// files is the disk without its faults.
+	files vfs.FS
 }
 
 // faulty returns a disk with the faults of the process. They end for an instance that was killed: unlike a real process, that has to finish
@@ -132,13 +136,16 @@ func (in *instance) faulty(fs vfs.FS) vfs.FS {
 		if in.ended.Load() {
 			return nil
 		}
-		return in.p.trouble.fails(op)
-	})), &in.p.trouble}
+		return in.p.trouble.fails(op, takesSpace(op.Kind) && in.p.isExhausted(fs))
+	})), in.p, fs}
 }
 
 func (d faultyDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	u := vfs.DiskUsage{TotalBytes: diskBytes, AvailBytes: diskFreeBytes}
-	if d.trouble.is(DiskFull) {
+	if capacity := d.p.w.cfg.DiskBytes; capacity > 0 {
+		u = vfs.DiskUsage{TotalBytes: uint64(capacity), AvailBytes: uint64(d.p.countFree(d.files))}
+	}
+	if d.p.trouble.is(DiskFull) {
 		u.AvailBytes = 0
 	}
 	u.UsedBytes = u.TotalBytes - u.AvailBytes
@@ -167,7 +174,7 @@ func (w *World) Died(name string) <-chan struct{} {
 func (in *instance) fatal(err error) {
 	switch {
 	case in.ended.Load():
-	case in.p.trouble.is(NoFault) && !in.p.trouble.rotten.Load():
+	case in.p.trouble.is(NoFault) && !in.p.trouble.rotten.Load() && in.p.space.foreign.Load() == 0:
 		in.p.w.t.Errorf("%s cannot go on: %v", in.p.name, err)
 	case !in.dead.Swap(true):
 		close(in.died)

@@ -10,7 +10,7 @@ import (
 
 // Otherwise a node that dies of a full disk while its writes wait for a flush can never be stopped.
 func TestAKilledInstanceHasNoFullDisk(t *testing.T) {
-	in := &instance{p: &process{}}
+	in := &instance{p: &process{w: &World{}}}
 	in.p.trouble.set(DiskFull)
 	disk := in.faulty(vfs.NewMem())
 	if _, err := disk.Create("table", vfs.WriteCategoryUnspecified); !errors.Is(err, syscall.ENOSPC) {

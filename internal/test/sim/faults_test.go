@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -234,26 +233,5 @@ func TestLoseTail(t *testing.T) {
 				}
 			})
 		})
-	}
-}
-
-func TestRunConfigIsPrinted(t *testing.T) {
-	for _, c := range []sim.RunConfig{{Seed: 1, Minutes: 8, Faults: sim.Tracks()}, {Seed: 6, Minutes: 0.5, Faults: []string{"crashes", "lost-disks"}}, {Seed: 4, Faults: []string{}}} {
-		got, err := sim.ParseRunConfig(c.String())
-		if err != nil || !reflect.DeepEqual(got, c) {
-			t.Errorf("%+v is printed as %q and read as %+v, %v", c, c, got, err)
-		}
-	}
-	if got, want := (sim.RunConfig{Seed: 3, Minutes: 2}).String(), "seed=3 minutes=2 nodes=5 orchestrators=3 faults=crashes,"; !strings.HasPrefix(got, want) {
-		t.Errorf("%q does not begin with %q", got, want)
-	}
-	loops, err := sim.ParseRunConfig("seed=4 minutes=2 faults=autonomy")
-	if want := "seed=4 minutes=2 nodes=5 orchestrators=3 faults=more-cuts,"; err != nil || !strings.HasPrefix(loops.String(), want) || !strings.Contains(loops.String(), ",lost-leaders,") {
-		t.Errorf("%q does not begin with %q: %v", loops, want, err)
-	}
-	for _, s := range []string{"seed", "seed=x", "speed=1", "faults=meteors"} {
-		if _, err := sim.ParseRunConfig(s); err == nil {
-			t.Errorf("%q is accepted", s)
-		}
 	}
 }

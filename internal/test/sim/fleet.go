@@ -105,7 +105,11 @@ func newFleet(r *run) *fleet {
 // addMachines adds a machine for each node that there may ever be. Those of the founding nodes run.
 func (fl *fleet) addMachines(founding int) {
 	w := fl.r.w
-	for i, name := range numbered("node", fleetNodes) {
+	names := numbered("node", fleetNodes)
+	for i := range fleetNodes { // after a recovery of the orchestrators
+		names = append(names, fmt.Sprint("node", 1001+i))
+	}
+	for i, name := range names {
 		if i >= founding {
 			w.AddNode(name, "")
 		}
@@ -160,6 +164,7 @@ func (p provisioner) List(ctx context.Context) (all []provision.Instance, _ erro
 var errFleet = errors.New("the provisioner failed")
 
 func (fl *fleet) ask(ctx context.Context, by *instance, kind clusterstate.ProvisionKind, n provision.Node) error {
+	defer fl.r.timeline.begin(AutoScaler)()
 	c, wait := fl.begin(by, kind, n)
 	if kind == clusterstate.End {
 		fl.r.loops.ending(c)

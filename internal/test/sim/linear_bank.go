@@ -119,7 +119,7 @@ func (l *linear) lastAudit(c *client.Client) {
 // leftByTransactions describes a record of the conditional namespace that is locked, cannot be removed, is garbage, or differs between disks.
 func (r *run) leftByTransactions() string {
 	t, seen := r.topologies.latest(), map[string][]byte{}
-	holders, has := map[uint32]int{}, map[string]int{}
+	holders, has := map[uint32]int{}, map[string][]string{}
 	for _, n := range t.Nodes {
 		p := r.w.at(n.Address)
 		if p == nil || p.live == nil || t.Resolve(n.Name).Incarnation != n.Incarnation {
@@ -137,14 +137,14 @@ func (r *run) leftByTransactions() string {
 						return fmt.Sprintf("%s has %s of %s/%s, which is unfinished or differs from other replicas", n.Name, describeRecord(raw), linearSpace, key)
 					}
 					seen[key] = raw
-					has[key]++
+					has[key] = append(has[key], n.Name)
 				}
 			}
 		}
 	}
 	for key, raw := range seen {
-		if rec, _ := record.Decode(raw); rec.Kind == record.Value && rec.ExpiresAt == 0 && has[key] < holders[t.VnodeOf(t.Namespace(linearSpace), []byte(key))] {
-			return fmt.Sprintf("a replica lacks %s/%s", linearSpace, key)
+		if rec, _ := record.Decode(raw); rec.Kind == record.Value && rec.ExpiresAt == 0 && len(has[key]) < holders[t.VnodeOf(t.Namespace(linearSpace), []byte(key))] {
+			return fmt.Sprintf("only %v have %s of %s/%s", has[key], describeRecord(raw), linearSpace, key)
 		}
 	}
 	return leftByPrograms(t.Namespace(linearSpace).Partition, seen)

@@ -39,7 +39,7 @@ func (c *redisClient) close() {
 func (c *redisClient) connect() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 	defer cancel()
-	conn, err := c.dial(ctx, hostOf(oneOf(c.rng, c.r.w.Endpoints()...))+":7404")
+	conn, err := c.dial(ctx, hostOf(oneOf(c.rng, c.r.w.Endpoints()...))+redisPort)
 	if err != nil {
 		return false
 	}

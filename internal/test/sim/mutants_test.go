@@ -22,11 +22,11 @@ import (
 // those of make sim. Some bugs need a situation that is rare among all faults.
 type plantedBug struct{ name, what, faults string }
 
-var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs)
+var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, conversionBugs, promotionBugs, evictionBugs)
 
 // reachedBy reports whether a seed runs the code that has the bug.
 func (b plantedBug) reachedBy(seed uint64) bool {
-	cfg := sim.RunConfig{Seed: seed}
+	cfg := sim.RunConfig{Seed: seed}.Drawn()
 	switch {
 	case slices.Contains(backupBugs, b):
 		return sim.HasBackups(cfg)
@@ -34,6 +34,12 @@ func (b plantedBug) reachedBy(seed uint64) bool {
 		return sim.HasPartitions(cfg)
 	case slices.Contains(feedBugs, b):
 		return sim.HasFeeds(cfg)
+	case slices.Contains(conversionBugs, b):
+		return cfg.Has(sim.Conversions)
+	case slices.Contains(promotionBugs, b):
+		return cfg.Has(sim.Promotions)
+	case slices.Contains(evictionBugs, b):
+		return cfg.Has(sim.Eviction)
 	}
 	return true
 }
@@ -101,6 +107,22 @@ var generalBugs = []plantedBug{
 	{"leftovers-stay", "nobody ends locks and marks of keys that are not touched again", ""},
 }
 
+var conversionBugs = []plantedBug{
+	{"transaction-outlives-its-rule", "a transaction writes pages by the partition rule from before a switch", ""},
+	{"one-partition-left-to-scan", "a copier leaves all changes to the scan of a namespace with one partition", ""},
+	{"late-write-gets-another-round", "a write gets a new ballot after the time by which it had to start", ""},
+	{"copy-loads-values", "a copier's round reads the values that it replaces", ""},
+	{"notes-taken-for-pages", "a copier asks the source for the owner of each note of a RENAME", ""},
+}
+
+var promotionBugs = []plantedBug{
+	{"moment-not-read-from-log", "a promotion goes by what the orchestrators remember", ""},
+}
+
+var evictionBugs = []plantedBug{
+	{"overwrite-counted-twice", "the size of a namespace keeps the values that were replaced", ""},
+}
+
 var backupBugs = []plantedBug{
 	{"backup-asks-one", "a backup reads one replica of each key", ""},
 	{"backup-is-a-scan", "a backup of a namespace with a feed lacks the changes that were made during its scan", ""},
@@ -141,6 +163,9 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"ingested-sets", "files that vnodes move in hold Sets, not Merges", "storage", "TestIngestedRecordsJoin"},
 	// In a run, the next change of the topology has the node delete them again.
 	{"hint-to-ex-owner", "hints go to nodes that have handed the vnode over", "handoff", "TestFormerOwnerGetsNothing"},
+	{"log-copy-chases-its-end", "a new node copies a log until it has caught up with the writers", "regions", "TestAMoveEndsWhileAFeedGrows"},
+	{"stream-chases-appended-keys", "a new node paces the records that were written during its stream", "regions", "TestAMoveEndsWhileKeysAreAppended"},
+	{"fill-begins-again", "a vnode is filled from its first namespace again whenever another one changes", "regions", "TestAMoveEndsWhileNamespacesChange"},
 	{"cached-header-kept", "a cached header outlives a write to its key", "storage", "TestCachedHeadersFollowTheStore"},
 	{"promises-forgotten", "a replica forgets its promises at a restart", "storage", "TestPromises"},
 	{"unfilled-votes", "a node that is being filled speaks for its slot", "caspaxos", "TestPoll"},
@@ -224,8 +249,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"redo-not-noted", "a large program runs again when it is repeated", "workspace", "TestLargeProgramModel"},
 	{"stale-name-counts", "a member of a sorted set keeps its score after its range was cut off", "collection", "TestCutRanges"},
 	// These break rules of internal/node/quota/DESIGN.md.
-	{"size-limit-ignored", "a namespace that is full takes more records", "sim", "TestLimitsUnderFaults"},
-	{"overwrite-counted-twice", "the size of a namespace keeps the values that were replaced", "sim", "TestLimitsUnderFaults"},
+	{"size-limit-ignored", "a namespace that is full takes more records", "httpkv", "TestLimitsOfANamespace"},
 	// These break rules of internal/control/cutover/DESIGN.md.
 	{"reads-not-held", "reads continue during a hold", "regions", "TestAHoldOutlastsTheOrchestrators"},
 	{"cutover-unsettled", "the replicas of a plain source are not compared", "regions", "TestAWriteOnOneReplicaIsConverted"},
@@ -259,6 +283,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"promotion-below-the-source", "a promoted standby issues versions below those of the old primary", "regions", "TestTokensRiseAfterAPromotion"},
 	{"switch-without-catching-up", "a primary hands over before its standby has the last writes", "regions", "TestSwitchingToAStandbyAndBack"},
 	{"switch-without-draining", "a worker gets a job just before a switch, and cannot note it", "regions", "TestAWorkerNotesItsJobBeforeASwitch"},
+	{"standby-keeps-its-conversion", "a primary that becomes the standby continues its conversion", "regions", "TestAnOldPrimaryGivesUpItsConversion"},
 	{"old-primary-stays", "the old primary takes writes after it has learned of a promotion", "regions", "TestPromotionAndTheReturnOfThePrimary"},
 	// These break rules of internal/node/clusterlink/DESIGN.md.
 	{"link-renews-versions", "records get new versions where they arrive", "regions", "TestConflicts"},
@@ -294,7 +319,7 @@ const envMutant = "KVASIR_MUTANT"
 // TestMutants checks the checker: the seeds of make sim find every planted bug, and pass without it.
 func TestMutants(t *testing.T) {
 	minutes := number(t, envMinutes, 4)
-	maxSeeds := uint64(number(t, "KVASIR_MUTANT_SEEDS", 20)) // within which a mutant must be caught
+	maxSeeds := uint64(number(t, "KVASIR_MUTANT_SEEDS", 64)) // within which a mutant must be caught
 	type row struct {
 		name, what, caught string
 		seeds              int

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -24,6 +23,8 @@ type track struct {
 	reports bool
 	// stalls is set for tracks in which a node waits for its disk with a mutex held. With stock Go, time would stop.
 	stalls bool
+	// inLulls is set for tracks that do not rest in a lull.
+	inLulls bool
 }
 
 var tracks = []track{
@@ -59,14 +60,18 @@ var tracks = []track{
 	{name: "emptied-orchestrators", every: 40 * time.Second, fault: (*faults).emptiedOrchestrator},
 	{name: "namespaces", every: 20 * time.Second, fault: (*faults).changeNamespace},
 	{name: "unheard-changes", every: 30 * time.Second, fault: soonOnNode((*faults).changeUnheard)},
-	{name: ringChanges, every: 4 * time.Second, fault: (*faults).changeRing},
+	{name: ringChanges, every: 4 * time.Second, fault: (*faults).changeRing, inLulls: true},
 	{name: "hit-moves", every: 15 * time.Second, fault: (*faults).hitMove},
 	{name: "split-moves", every: 10 * time.Second, fault: (*faults).splitMove},
 	{name: "lost-disks", every: 60 * time.Second, fault: onNode((*faults).lostDisk)},
 	{name: "old-copies", every: 60 * time.Second, fault: onNode((*faults).oldCopy)},
 	{name: revocations, every: 10 * time.Second, fault: (*faults).revoke},
 	{name: "flipped-bits", every: 60 * time.Second, fault: onNode((*faults).flipBit), stalls: true},
-	{name: "loads", every: 45 * time.Second, fault: (*faults).changeLoad, loops: true},
+	{name: "crowded-disks", every: 50 * time.Second, fault: onNode((*faults).crowdDisk), stalls: true},
+	{name: "hit-switches", every: 40 * time.Second, fault: (*faults).hitSwitch, inLulls: true},
+	{name: "other-sites", every: 20 * time.Second, fault: (*faults).breakOtherSite},
+	{name: "site-cuts", every: 40 * time.Second, fault: (*faults).cutSites},
+	{name: "loads", every: 45 * time.Second, fault: (*faults).changeLoad, loops: true, inLulls: true},
 	{name: "dead-nodes", every: 50 * time.Second, fault: onNode((*faults).deadNode), loops: true},
 	{name: "flapping-nodes", every: 30 * time.Second, fault: onNode((*faults).flap), loops: true},
 	{name: "gossip-lies", every: 30 * time.Second, fault: onNode((*faults).lie), loops: true},
@@ -118,13 +123,14 @@ func Tracks() []string {
 
 // autonomyTracks returns the tracks of the control loops, and some of those that run by default.
 func autonomyTracks() []string {
-	return append(trackNames(func(t track) bool { return t.loops }), "more-cuts", "latencies", "orchestrators")
+	return append(trackNames(func(t track) bool { return t.loops }), "more-cuts", "latencies", "orchestrators", "hit-switches", "other-sites", "site-cuts")
 }
 
 // reportingTracks returns the tracks of reporting nodes, and some of those that run by default.
 func reportingTracks() []string {
 	return append(trackNames(func(t track) bool { return t.reports }),
-		"crashes", "cuts", "partitions", "pauses", "slow-disks", "clocks", "orchestrators", "leaders", "no-orchestrators", "lost-disks", ringChanges)
+		"crashes", "cuts", "partitions", "pauses", "slow-disks", "clocks", "orchestrators", "leaders", "no-orchestrators", "lost-disks", ringChanges,
+		"hit-switches", "other-sites", "site-cuts")
 }
 
 func trackNames(of func(track) bool) []string {
@@ -150,8 +156,21 @@ func (c RunConfig) reports() bool {
 // zones returns the number of zones in runs with control loops.
 func (c RunConfig) zones() int { return []int{1, 3}[c.Seed/2%2] }
 
-// configure has nodes keep even the small values of a simulation in blob files, in three seeds of seven.
+// vnodes returns the number of vnodes at home. A scan reads 16 of them at a time, so some runs with copiers have more.
+func (c RunConfig) vnodes() int {
+	if c.Has(Conversions) {
+		return oneOf(streamOf(c.Seed, "vnodes"), 16, 32, 32)
+	}
+	return 16
+}
+
+// configure has nodes serve HTTP. In three seeds of seven, they keep even the small values of a simulation in blob files. In half of
+// the runs with conversions, a copier's scan takes many seconds, as that of a large namespace does.
 func (c RunConfig) configure(n *node.Config) {
+	n.HTTPListen = hostOf(n.Listen) + httpPort
+	if c.Has(Conversions) && streamOf(c.Seed, "slow copies").IntN(2) == 0 {
+		n.MoveBytesPerSecond = 64 << 10
+	}
 	if c.Seed%7%2 == 1 {
 		n.MinBlobBytes = 16
 	}
@@ -181,41 +200,14 @@ func (c RunConfig) tracks() []track {
 	return out
 }
 
-// String returns all options of a run, for ParseRunConfig.
+// String returns all options of a run.
 func (c RunConfig) String() string {
 	nodes, orchestrators := c.size()
 	var names []string
 	for _, t := range c.tracks() {
 		names = append(names, t.name)
 	}
-	return fmt.Sprintf("seed=%d minutes=%g nodes=%d orchestrators=%d faults=%s", c.Seed, c.Minutes, nodes, orchestrators, strings.Join(names, ","))
-}
-
-// ParseRunConfig is the inverse of String. It ignores the size of the cluster, which follows from the seed.
-func ParseRunConfig(s string) (RunConfig, error) {
-	c := RunConfig{}
-	for _, field := range strings.Fields(s) {
-		key, value, found := strings.Cut(field, "=")
-		if !found {
-			return c, fmt.Errorf("options %q: %q has no value", s, field)
-		}
-		var err error
-		switch key {
-		case "seed":
-			c.Seed, err = strconv.ParseUint(value, 10, 64)
-		case "minutes":
-			c.Minutes, err = strconv.ParseFloat(value, 64)
-		case "faults":
-			c.Faults, err = ParseFaults(value)
-		case "nodes", "orchestrators":
-		default:
-			err = fmt.Errorf("no such option")
-		}
-		if err != nil {
-			return c, fmt.Errorf("options %q: %s: %w", s, key, err)
-		}
-	}
-	return c, nil
+	return fmt.Sprintf("seed=%d minutes=%g nodes=%d orchestrators=%d features=%v faults=%s", c.Seed, c.Minutes, nodes, orchestrators, c.Features, strings.Join(names, ","))
 }
 
 // ParseFaults reads names of tracks, separated by commas. "autonomy" and "reporting" stand for several.

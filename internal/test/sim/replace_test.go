@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -294,10 +295,12 @@ func TestSourceDiesDuringAReplacement(t *testing.T) {
 
 // A move's old node is cut off together with another replica, and is replaced before the new node has been filled. No
 // read quorum of the old epoch returns what is written from then on.
-func TestTheOldNodeOfAMoveIsGivenUp(t *testing.T) {
+func TestTheOldNodeOfAMoveIsGivenUp(t *testing.T) { replay.IfPossible(t, giveUpTheOldNode) }
+
+func giveUpTheOldNode(t *testing.T) {
 	unfilled := 0
 	for after := 900 * time.Millisecond; after <= 1300*time.Millisecond; after += 100 * time.Millisecond {
-		world(t, sim.Config{Seed: 70, Nodes: 3, Orchestrators: 3}, func(t *testing.T, w *sim.World) {
+		worldInThisProcess(t, sim.Config{Seed: 70, Nodes: 3, Orchestrators: 3}, func(t *testing.T, w *sim.World) {
 			w.AddNode("node4", "z1")
 			w.Start("node4")
 			time.Sleep(3 * time.Second)

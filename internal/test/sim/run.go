@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,8 +24,10 @@ type RunConfig struct {
 	Seed uint64
 	// Minutes is how long load and faults last, in the cluster's time.
 	Minutes float64
-	// Faults are the names of the tracks of faults that run. Default: Tracks.
-	Faults []string
+	// Faults are the names of the tracks of faults that run, and Features what works meanwhile. The seed draws those that are nil.
+	Faults   []string
+	Features []Feature
+	Kvctl    Kvctl
 }
 
 // Report is what came of a run.
@@ -39,6 +42,10 @@ type Report struct {
 	Outcomes  map[string]int
 	Completed int
 	Linear    map[string]int
+	// Tenants counts what the clients and operators of tenants did.
+	Tenants map[string]int
+	// Overlaps counts the seconds in which two features were at work.
+	Overlaps map[Pair]int
 	// Loops counts what the control loops did.
 	Loops map[string]int
 	// Hit counts the processes that ended or stopped while a slot moved.
@@ -85,6 +92,18 @@ type run struct {
 	faults     *faults
 	linear     *linear
 	watchers   *watchers
+	sites      []*site
+	tenants    tenants
+	timeline   *timeline
+	// watching has the goroutines that observe the sites.
+	watching sync.WaitGroup
+	// pair is the tenant with a standby, or nil. It belongs to the operator who has set pairBusy.
+	pair     *pair
+	pairBusy atomic.Bool
+	// inEmergency is set during a promotion, and during a recovery, which would forget the moment that the promotion has to state.
+	inEmergency atomic.Bool
+	// saved is the last backup of a tenant, until it is restored.
+	saved atomic.Pointer[savedPoint]
 	// fleet and loops are nil unless the control loops are at work.
 	fleet *fleet
 	loops *loops
@@ -99,7 +118,11 @@ type run struct {
 // Run runs a workload under faults, lets the cluster settle, and checks the invariants. It must be called in a synctest
 // bubble. Broken invariants are in the report, and are not errors of t.
 func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
-	r := &run{t: t, cfg: cfg, report: &Report{Seed: cfg.Seed, Minutes: cfg.Minutes, Faults: map[string]int{}, Linear: map[string]int{}, Loops: map[string]int{}, Hit: map[Hit]int{}}}
+	cfg = cfg.Drawn()
+	r := &run{t: t, cfg: cfg, timeline: newTimeline(), report: &Report{
+		Seed: cfg.Seed, Minutes: cfg.Minutes, Faults: map[string]int{}, Linear: map[string]int{}, Tenants: map[string]int{}, Loops: map[string]int{},
+		Hit: map[Hit]int{}, Overlaps: map[Pair]int{},
+	}}
 	r.report.Nodes, r.report.Orchestrators = cfg.size()
 	r.report.Options = cfg.String()
 	began := time.Now()
@@ -113,8 +136,8 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 			cfg.configure(n)
 			n.Seams.Intercept = f.messages.intercept
 		},
-		Redis: true,
-		Seed:  cfg.Seed, Nodes: r.report.Nodes, Orchestrators: r.report.Orchestrators,
+		Redis: true, Vnodes: cfg.vnodes(), DiskBytes: runDiskBytes,
+		Seed: cfg.Seed, Nodes: r.report.Nodes, Orchestrators: r.report.Orchestrators,
 		SyncDelay: f.syncDelay, Starting: r.starting, Logger: newErrorLog(r.history),
 	}
 	if cfg.reports() {
@@ -136,26 +159,45 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	if r.loops != nil {
 		watching.Go(func() { r.loops.watch(ctx) })
 	}
+	observing, stopObserving := context.WithCancel(context.Background())
+	r.startSites(observing)
+	r.startTenants()
 	load := r.startWorkload()
 	linear := r.startLinear()
 	r.watchers = r.startWatchers()
 	reports := r.startReports()
 	keeper := r.startBackups()
-	f.run(time.Now().Add(time.Duration(cfg.Minutes * float64(time.Minute))))
+	until := time.Now().Add(time.Duration(cfg.Minutes * float64(time.Minute)))
+	underLoad, endOfLoad := context.WithCancel(observing)
+	r.watching.Go(func() { r.countOverlaps(underLoad) })
+	awaitOperators := r.startOperators(until)
+	f.run(until)
 	load.end()
 	linear.end()
 	reports.stop()
 	keeper.stop()
+	awaitOperators() // the tenants continue, so operations have to end under load
+	if r.loops == nil && !isClosed(r.history.violated) {
+		r.finishOperation()
+	}
+	r.closeTenants()
+	endOfLoad()
 	if r.loops == nil {
 		cancel()
 		watching.Wait()
 	}
 	r.settle(linear, keeper)
+	if isClosed(r.history.violated) {
+		r.describeSites()
+	}
 	r.watchers.end()
 	keeper.close()
 	r.history.linear, r.history.groups, r.history.reported = linear.mu.histories, linear.mu.groups, linear.mu.reported
 	cancel()
 	watching.Wait()
+	stopObserving()
+	r.watching.Wait()
+	r.closeSites()
 	r.endLoops()
 	r.w.Close()
 	r.history.ended = time.Now()
@@ -304,6 +346,7 @@ func (r *run) settle(linear *linear, keeper *keeper) {
 	if r.loops != nil && !r.loops.rest() || !r.finishOperation() || !r.converge(c) || !r.reportInTheEnd() {
 		return
 	}
+	r.judgeTenants()
 	linear.lastAudit(c)
 	linear.last()
 	r.watchers.last(c, linear)

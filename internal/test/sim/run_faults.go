@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -17,7 +18,11 @@ type faults struct {
 	r        *run
 	until    time.Time
 	messages messages
-	mu       struct {
+	// lulls is set if the run has some: see inLull.
+	lulls bool
+	// endedAt is when all faults had ended, or nil.
+	endedAt atomic.Pointer[time.Time]
+	mu      struct {
 		sync.Mutex
 		busy   map[string]bool
 		down   int                         // nodes that are busy
@@ -38,7 +43,7 @@ type faults struct {
 }
 
 func newFaults(r *run) *faults {
-	f := &faults{r: r}
+	f := &faults{r: r, lulls: r.cfg.hasLulls()}
 	f.mu.busy, f.mu.ended, f.mu.slow = map[string]bool{}, map[string]bool{}, map[string]time.Duration{}
 	f.mu.links, f.mu.held = map[[2]string]time.Duration{}, map[string]time.Time{}
 	f.messages.rng = rand.New(rand.NewPCG(r.cfg.Seed, 0x3e55))
@@ -51,8 +56,14 @@ func (f *faults) latency(from, to string) (base, jitter time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	extra := f.mu.slow[from] + f.mu.slow[to] + f.mu.links[[2]string{from, to}]
+	if siteOf(from) != siteOf(to) {
+		extra += 2 * time.Millisecond
+	}
 	return 50*time.Microsecond + extra, 100*time.Microsecond + extra
 }
+
+// siteOf returns the part of a host's address that names its site.
+func siteOf(host string) string { return host[:len("10.0")] }
 
 // syncDelay draws how long a sync takes: mostly a few ms, seldom much longer.
 func (f *faults) syncDelay(name string) time.Duration {
@@ -120,11 +131,22 @@ func (f *faults) run(until time.Time) {
 				if time.Now().After(f.until) {
 					return
 				}
-				t.fault(f, rng)
+				if t.inLulls || !f.inLull() {
+					t.fault(f, rng)
+				}
 			}
 		})
 	}
 	tracks.Wait()
+	f.endedAt.Store(new(time.Now()))
+}
+
+// endedFor returns for how long all faults have ended, or 0.
+func (f *faults) endedFor() time.Duration {
+	if at := f.endedAt.Load(); at != nil {
+		return time.Since(*at)
+	}
+	return 0
 }
 
 func (f *faults) note(kind, format string, args ...any) {
@@ -165,7 +187,7 @@ func (f *faults) reserve(names ...string) bool {
 	}
 	for _, n := range names {
 		f.mu.busy[n] = true
-		if !isOrchestrator(n) {
+		if n != accessRules && !isOrchestrator(n) {
 			f.mu.down++
 		}
 	}
@@ -177,7 +199,7 @@ func (f *faults) release(names ...string) {
 	defer f.mu.Unlock()
 	for _, n := range names {
 		delete(f.mu.busy, n)
-		if !isOrchestrator(n) {
+		if n != accessRules && !isOrchestrator(n) {
 			f.mu.down--
 		}
 	}

@@ -16,6 +16,9 @@ import (
 // revocations is the track that takes rights from clients.
 const revocations = "revocations"
 
+// accessRules is claimed like a process, because a recovery loses the earlier versions of the rules.
+const accessRules = "access rules"
+
 const readers = "readers"
 
 // accessTimeout bounds a change of the access rules, which waits for the nodes.
@@ -77,6 +80,10 @@ func (f *faults) revoke(rng *rand.Rand) {
 	if !f.r.cfg.checksAccess() {
 		return
 	}
+	if !f.claimAll(accessRules) {
+		return
+	}
+	defer f.release(accessRules)
 	spaces := f.r.spaces()
 	lost := &revocation{user: clientName(rng.IntN(f.r.clients()))}
 	var edits []*adminv1.AccessEdit

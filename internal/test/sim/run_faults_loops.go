@@ -271,7 +271,7 @@ func (r *run) nodeNames() (out []string) {
 	}
 	t := r.topologies.latest()
 	for i := range t.Nodes {
-		if n := &t.Nodes[i]; t.Resolve(n.Name) == n {
+		if n := &t.Nodes[i]; t.Resolve(n.Name) == n && n.Role == topology.Data {
 			out = append(out, n.Name)
 		}
 	}

@@ -70,7 +70,7 @@ func (f *faults) changeRing(rng *rand.Rand) {
 		healthy[n.GetHealth().GetIncarnation()] = n.GetHealth().GetState() == topologyv1.NodeHealth_STATE_HEALTHY
 	}
 	if name := changingN(f.r.cfg.Seed); name != "" && rng.IntN(3) == 0 {
-		f.changeN(ctx, rng, by, t, t.Namespace(name))
+		f.changeN(ctx, by, t, t.Namespace(name), 3+rng.IntN(3))
 		return
 	}
 	if name := changingQuorums(f.r.cfg.Seed); name != "" && rng.IntN(2) == 0 {
@@ -106,10 +106,11 @@ func (f *faults) cutNewcomer(rng *rand.Rand, name, old string) {
 	f.r.history.Note("%s is connected again", name)
 }
 
+// activeOperation returns the operation that changes the ring, or nil. Conversions run beside it.
 func activeOperation(ctx context.Context, by adminv1.ControlServiceClient) (*topologyv1.Operation, error) {
 	resp, err := by.ListOperations(ctx, &adminv1.ListOperationsRequest{})
 	for _, o := range resp.GetOperations() {
-		if !clusterstate.OperationState(o.GetOperation().GetState()).Ended() {
+		if o.GetOperation().GetKind() != clusterstate.KindConvert && !clusterstate.OperationState(o.GetOperation().GetState()).Ended() {
 			return o.GetOperation(), nil
 		}
 	}
@@ -145,9 +146,8 @@ func changingN(seed uint64) string {
 	return ""
 }
 
-func (f *faults) changeN(ctx context.Context, rng *rand.Rand, by adminv1.ControlServiceClient, t *topology.Topology, ns *topology.Namespace) {
-	n := uint32(3 + rng.IntN(3))
-	if int(n) == ns.N {
+func (f *faults) changeN(ctx context.Context, by adminv1.ControlServiceClient, t *topology.Topology, ns *topology.Namespace, n int) {
+	if n == ns.N {
 		return
 	}
 	for i := range t.Nodes { // any of them may get the new slots
@@ -155,7 +155,7 @@ func (f *faults) changeN(ctx context.Context, rng *rand.Rand, by adminv1.Control
 			f.r.checker.Moves(t.Nodes[i].Incarnation, v)
 		}
 	}
-	resp, err := by.UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: ns.Name, Settings: &adminv1.NamespaceSettings{N: &n}})
+	resp, err := by.UpdateNamespace(ctx, &adminv1.UpdateNamespaceRequest{Name: ns.Name, Settings: &adminv1.NamespaceSettings{N: new(uint32(n))}})
 	if err != nil {
 		f.r.history.Note("operation refused: N of %s from %d to %d: %v", ns.Name, ns.N, n, err)
 		return
@@ -407,7 +407,7 @@ func (f *faults) claimNode(name string) bool {
 	return f.mu.down < (f.r.report.Nodes-1)/2 && f.reserve(name)
 }
 
-// finishOperation resumes a paused operation, and waits until none is under way.
+// finishOperation resumes a paused operation, and waits until none is under way. After a recovery, moves continue without an operation.
 func (r *run) finishOperation() bool {
 	last := "nobody answers"
 	for waited := time.Duration(0); waited < settleFor; waited += time.Second {
@@ -417,6 +417,8 @@ func (r *run) finishOperation() bool {
 		switch {
 		case err != nil:
 			last = err.Error()
+		case op == nil && hasMoves(r.home().topology()):
+			last = "slots move without an operation"
 		case op == nil:
 			cancel()
 			return true
@@ -433,6 +435,6 @@ func (r *run) finishOperation() bool {
 		}
 		cancel()
 	}
-	r.history.violate(invariant.ReplicasConverge, "%s after the last fault the ring still changes: %s", settleFor, last)
+	r.history.violate(invariant.OperationsEnd, "%s after the last fault the ring still changes: %s", settleFor, last)
 	return false
 }

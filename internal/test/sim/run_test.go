@@ -19,8 +19,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/cli"
+	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 )
@@ -28,12 +31,13 @@ import (
 // The environment of TestSim and its processes. Each seed has a process of its own, because pooled channels of a store
 // must not get into another synctest bubble.
 const (
-	envSeeds   = "KVASIR_SIM_SEEDS"   // "12": so many seeds from envFirst on
-	envFirst   = "KVASIR_SIM_FIRST"   // first seed
-	envMinutes = "KVASIR_SIM_MINUTES" // of load for each seed
-	envFaults  = "KVASIR_SIM_FAULTS"  // names of tracks of faults; else all of them
-	envSeed    = "KVASIR_SIM_SEED"    // in a process of its own: its seed
-	envResult  = "KVASIR_SIM_RESULT"  // and the file for its report
+	envSeeds    = "KVASIR_SIM_SEEDS"    // "12": so many seeds from envFirst on
+	envFirst    = "KVASIR_SIM_FIRST"    // first seed
+	envMinutes  = "KVASIR_SIM_MINUTES"  // of load for each seed
+	envFaults   = "KVASIR_SIM_FAULTS"   // names of tracks of faults; else the seed draws them
+	envFeatures = "KVASIR_SIM_FEATURES" // names of features; else the seed draws them
+	envSeed     = "KVASIR_SIM_SEED"     // in a process of its own: its seed
+	envResult   = "KVASIR_SIM_RESULT"   // and the file for its report
 )
 
 // failures is where the histories of failed seeds are, from the module's root.
@@ -41,27 +45,14 @@ const failures = "sim-failures"
 
 // TestSim runs several seeds, each for some minutes of cluster time.
 func TestSim(t *testing.T) {
-	// The default shows that stock Go can run it. make check has every kind of run with the overlay.
-	seeds, first, minutes := number(t, envSeeds, 1), number(t, envFirst, 3), number(t, envMinutes, 1)
+	if os.Getenv(envSeeds) == "" {
+		t.Skip("make sim runs it")
+	}
+	seeds, first, minutes := number(t, envSeeds, 1), number(t, envFirst, 1), number(t, envMinutes, 4)
 	total := newTotals()
 	began := time.Now()
-	type runOf struct {
-		seed   uint64
-		faults string
-	}
-	var runs []runOf
-	for i := range seeds {
-		seed := uint64(first + i)
-		runs = append(runs, runOf{seed, os.Getenv(envFaults)})
-		if (seed%8 == 4 || seed%8 == 7) && os.Getenv(envFaults) == "" {
-			runs = append(runs, runOf{seed, sim.Autonomy})
-		}
-		if (seed%16 == 2 || seed%16 == 9) && os.Getenv(envFaults) == "" {
-			runs = append(runs, runOf{seed, sim.Reporting})
-		}
-	}
-	forEach(len(runs), func(i int) {
-		rep := runSeed(runs[i].seed, minutes, runs[i].faults, nil)
+	forEach(seeds, func(i int) {
+		rep := runSeed(uint64(first+i), minutes, os.Getenv(envFaults), nil)
 		name := strings.TrimSpace(fmt.Sprint("seed ", rep.seed, " ", rep.faults))
 		total.add(rep)
 		if rep.failed() {
@@ -74,6 +65,16 @@ func TestSim(t *testing.T) {
 		})
 	})
 	total.print(t, time.Since(began))
+}
+
+// The race detector needs stock Go, and so does a version of Go that the overlay does not fit.
+func TestAMinuteOnStockGo(t *testing.T) {
+	if replay.Possible() {
+		t.Skip("this is not stock Go")
+	}
+	if o := runSeed(1, 1, "crashes,cuts", []string{envFeatures + "=" + string(sim.Conversions)}); o.failed() {
+		t.Error(o.explain())
+	}
 }
 
 // TestSimSeed runs one seed in this process.
@@ -90,8 +91,15 @@ func TestSimSeed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	replay.SeedCrypto(t, cfg.Seed)
+	if s := os.Getenv(envFeatures); s != "" {
+		var err error
+		if cfg.Features, err = sim.ParseFeatures(s); err != nil {
+			t.Fatal(err)
+		}
+	}
+	replay.Isolate(t, cfg.Seed)
 	synctest.Test(t, func(t *testing.T) {
+		cfg.Kvctl = kvctlOf(t)
 		report, history = sim.Run(t, cfg)
 	})
 	hash := sha256.New() // before Judge, whose patience is real time
@@ -114,6 +122,19 @@ func TestSimSeed(t *testing.T) {
 		if err := os.WriteFile(path, b, 0o644); err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+// kvctlOf returns the kvctl of a run. Each command has contexts of its own, since several operators work at once.
+func kvctlOf(t *testing.T) sim.Kvctl {
+	return func(dial sim.Dial, contexts map[string][]string, args []string) (string, int) {
+		ran := clitest.Run(t, func(a *cli.App) {
+			a.Dial = dial
+			for name, endpoints := range contexts {
+				clitest.SaveContext(t, a.ConfigDir, name, connect.Context{Endpoints: endpoints})
+			}
+		}, args...)
+		return ran.Stdout + ran.Stderr, ran.Code
 	}
 }
 
@@ -193,6 +214,9 @@ func (o *outcome) explain() string {
 	fmt.Fprintf(&b, "  again: make sim FIRST=%d SEEDS=1 MINUTES=%d", o.seed, o.minutes)
 	if o.faults != "" {
 		fmt.Fprintf(&b, " FAULTS=%s", o.faults)
+	}
+	if features := os.Getenv(envFeatures); features != "" {
+		fmt.Fprintf(&b, " FEATURES=%s", features)
 	}
 	return b.String()
 }
@@ -276,12 +300,18 @@ type totals struct {
 	decided, undecided int
 	faults, outcomes   map[string]int
 	loops, linear      map[string]int
-	hit                map[sim.Hit]int
-	slowest            time.Duration
+	tenants            map[string]int
+	// overlaps counts the seeds in which two features were at work in the same second.
+	overlaps map[sim.Pair]int
+	hit      map[sim.Hit]int
+	slowest  time.Duration
 }
 
 func newTotals() *totals {
-	return &totals{faults: map[string]int{}, outcomes: map[string]int{}, loops: map[string]int{}, linear: map[string]int{}, hit: map[sim.Hit]int{}}
+	return &totals{
+		faults: map[string]int{}, outcomes: map[string]int{}, loops: map[string]int{}, linear: map[string]int{}, tenants: map[string]int{},
+		hit: map[sim.Hit]int{}, overlaps: map[sim.Pair]int{},
+	}
 }
 
 func (s *totals) add(o *outcome) {
@@ -299,7 +329,7 @@ func (s *totals) add(o *outcome) {
 		s.five++
 	}
 	s.minutes += o.Minutes
-	if o.faults != sim.Autonomy {
+	if len(o.Loops) == 0 {
 		s.steered.minutes += o.Minutes
 		s.steered.completed += o.Completed
 		for _, n := range o.Faults {
@@ -315,6 +345,12 @@ func (s *totals) add(o *outcome) {
 	}
 	for k, n := range o.Linear {
 		s.linear[k] += n
+	}
+	for k, n := range o.Tenants {
+		s.tenants[k] += n
+	}
+	for pair := range o.Overlaps {
+		s.overlaps[pair]++
 	}
 	for k, n := range o.Loops {
 		s.loops[k] += n
@@ -356,6 +392,29 @@ func (s *totals) changes(b *strings.Builder) (began int) {
 	return began
 }
 
+// seedsForAllPairs is how many seeds have to reach each pair of features. make sim-long has so many.
+const seedsForAllPairs = 180
+
+// pairs writes in how many seeds each two features have overlapped. A dash marks two that the product keeps apart.
+func (s *totals) pairs(b *strings.Builder) {
+	features := sim.Features()
+	fmt.Fprintf(b, "  %-17s", "seeds with both")
+	for i := range features[:len(features)-1] {
+		fmt.Fprintf(b, "%4d", i+1)
+	}
+	for i, later := range features {
+		fmt.Fprintf(b, "\n  %2d %-14s", i+1, later)
+		for _, earlier := range features[:i] {
+			if pair := sim.PairOf(earlier, later); slices.Contains(sim.Pairs(), pair) {
+				fmt.Fprintf(b, "%4d", s.overlaps[pair])
+			} else {
+				fmt.Fprintf(b, "%4s", "-")
+			}
+		}
+	}
+	fmt.Fprintln(b)
+}
+
 func (s *totals) print(t *testing.T, took time.Duration) {
 	var b strings.Builder
 	hours := s.minutes / 60
@@ -373,9 +432,15 @@ func (s *totals) print(t *testing.T, took time.Duration) {
 		table(&b, "of the control loops", s.loops)
 	}
 	table(&b, "in the conditional namespace", s.linear)
+	table(&b, "of tenants", s.tenants)
 	table(&b, "fault", s.faults)
 	table(&b, "operation and outcome", s.outcomes)
+	s.pairs(&b)
 	t.Logf("\n%s", b.String())
+	missed := slices.DeleteFunc(sim.Pairs(), func(p sim.Pair) bool { return s.overlaps[p] > 0 })
+	if s.seeds >= seedsForAllPairs && os.Getenv(envFaults)+os.Getenv(envFeatures) == "" && len(missed) > 0 {
+		t.Errorf("in %d seeds, these features were never at work at the same time: %q", s.seeds, missed)
+	}
 	if n := s.decided + s.undecided; s.failed == 0 && s.undecided*20 > n {
 		t.Errorf("%d of %d histories are undecided: at most 5%% may be", s.undecided, n)
 	}
@@ -391,8 +456,8 @@ func (s *totals) print(t *testing.T, took time.Duration) {
 func table(b *strings.Builder, what string, counts map[string]int) {
 	keys := slices.Collect(maps.Keys(counts))
 	slices.SortFunc(keys, func(x, y string) int { return cmp.Or(cmp.Compare(counts[y], counts[x]), cmp.Compare(x, y)) })
-	fmt.Fprintf(b, "  %-32s %8s\n", what, "count")
+	fmt.Fprintf(b, "  %-58s %8s\n", what, "count")
 	for _, k := range keys {
-		fmt.Fprintf(b, "  %-32s %8d\n", k, counts[k])
+		fmt.Fprintf(b, "  %-58s %8d\n", k, counts[k])
 	}
 }

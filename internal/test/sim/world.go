@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"log/slog"
 	"math/rand/v2"
 	"net"
@@ -34,6 +33,12 @@ import (
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
+// The ports of nodes for clients other than those of gRPC.
+const (
+	redisPort = ":7404"
+	httpPort  = ":7405"
+)
+
 // Config describes a cluster.
 type Config struct {
 	Seed          uint64
@@ -49,6 +54,8 @@ type Config struct {
 	MaxHints int64
 	// Redis makes nodes serve clients of Redis.
 	Redis bool
+	// DiskBytes is the capacity of each node's disk. Without it, a disk is never full, unless Break says so.
+	DiskBytes int64
 	// Node, when set, changes the settings of each node.
 	Node func(*node.Config)
 	// Orchestrator, when set, changes the settings of each orchestrator.
@@ -96,6 +103,7 @@ type process struct {
 	host    string
 	disk    *vfs.MemFS
 	trouble trouble
+	space   space
 	// offset is by how many milliseconds its wall clock is ahead.
 	offset atomic.Int64
 	boot   bootClock
@@ -240,7 +248,7 @@ func (w *World) AddNode(name, zone string) {
 		}
 		cfg.Listen, cfg.AdminListen, cfg.GossipListen = host+":7400", host+":7401", host+":7402"
 		if w.cfg.Redis {
-			cfg.RedisListen = host + ":7404"
+			cfg.RedisListen = host + redisPort
 		}
 		cfg.CacheBytes, cfg.RecordCacheBytes, cfg.MemTableBytes = 1<<20, 1<<20, 1<<20
 		for i := range w.cfg.Orchestrators {
@@ -293,11 +301,7 @@ func (in *instance) runNode(cfg node.Config) (stop func(), _ error) {
 func (w *World) Rezone(name, zone string) { w.processes[name].zone = zone }
 
 // stream returns random numbers for one purpose. They do not depend on what is drawn for others.
-func (w *World) stream(purpose string) *rand.Rand {
-	h := fnv.New64a()
-	h.Write([]byte(purpose))
-	return rand.New(rand.NewPCG(w.cfg.Seed, h.Sum64()))
-}
+func (w *World) stream(purpose string) *rand.Rand { return streamOf(w.cfg.Seed, purpose) }
 
 func (w *World) cpu(p *process) func() float64 {
 	switch {
@@ -559,7 +563,7 @@ func (w *World) ClientOf(node string) *client.Client {
 // Redis connects a client of Redis to a node. The caller must close the connection.
 func (w *World) Redis(node string) *resp.Conn {
 	w.t.Helper()
-	conn, err := w.Dialer(Operator)(context.Background(), w.process(node).host+":7404")
+	conn, err := w.Dialer(Operator)(context.Background(), w.process(node).host+redisPort)
 	if err != nil {
 		w.t.Fatal(err)
 	}

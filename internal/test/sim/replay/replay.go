@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"regexp"
 	"runtime"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -25,7 +26,7 @@ const (
 
 // Command returns the command that runs a test of this program with a seed. When ctx ends, the process shows its goroutines.
 func Command(ctx context.Context, test string, seed uint64, env ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+strings.ReplaceAll(test, "/", "$/^")+"$", "-test.timeout=0")
+	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+strings.ReplaceAll(regexp.QuoteMeta(test), "/", "$/^")+"$", "-test.timeout=0")
 	if dir := flag.Lookup("test.gocoverdir").Value.String(); dir != "" { // this process adds up the counters that it finds there
 		cmd.Args = append(cmd.Args, "-test.gocoverdir="+dir)
 	}
@@ -37,22 +38,31 @@ func Command(ctx context.Context, test string, seed uint64, env ...string) *exec
 // Inside reports whether Command has started this process.
 func Inside() bool { return os.Getenv(envSeed) != "" }
 
-func hasOverlay() bool { return strings.HasSuffix(runtime.Version(), " replay") }
+// Possible reports whether this program has the runtime of the simulation.
+func Possible() bool { return strings.HasSuffix(runtime.Version(), " replay") }
 
 // Active reports whether the bubble of this process is scheduled by a seed. Only then does virtual time pass while a goroutine waits for a
 // mutex, which it must if the holder waits for a disk.
-func Active() bool { return Inside() && hasOverlay() }
+func Active() bool { return Inside() && Possible() }
 
-// Run runs a test in a process in which Active holds. With stock Go it skips the test. make sim-disks runs those named TestReplayed….
+// Run runs a test in a process in which Active holds. With stock Go it skips the test. make test-simulated runs those named TestReplayed….
 func Run(t *testing.T, test func(*testing.T)) {
+	if !Possible() {
+		t.Skip("needs the runtime of the simulation: make test-simulated")
+	}
+	IfPossible(t, test)
+}
+
+// IfPossible is Run for a test that works with stock Go, too. It has to be the last thing that its test does.
+func IfPossible(t *testing.T, test func(*testing.T)) {
 	switch {
-	case !hasOverlay():
-		t.Skip("needs the runtime of the simulation: make sim-disks")
+	case !Possible():
+		test(t)
 	case Inside():
-		SeedCrypto(t, 1)
+		seed, _ := strconv.ParseUint(os.Getenv(envSeed), 10, 64) // Command has written it
+		Isolate(t, seed)
 		test(t)
 	default:
-		t.Parallel()
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
 		defer cancel()
 		if out, err := Command(ctx, t.Name(), 1).CombinedOutput(); err != nil {
@@ -61,8 +71,13 @@ func Run(t *testing.T, test func(*testing.T)) {
 	}
 }
 
-// SeedCrypto seeds the random numbers that do not come from the runtime. The test must not be parallel.
-func SeedCrypto(t *testing.T, seed uint64) { cryptotest.SetGlobalRandom(t, seed) }
+// Isolate keeps chance away that the runtime does not control. The test must not be parallel.
+//
+// The names of temporary files come from the seed. If another run with that seed has left one, the next try would shift all random numbers.
+func Isolate(t *testing.T, seed uint64) {
+	cryptotest.SetGlobalRandom(t, seed)
+	t.Setenv("TMPDIR", t.TempDir())
+}
 
 var digestLine = regexp.MustCompile(`(?m)^replay: (0x.* switches)$`)
 
