@@ -4,11 +4,13 @@ GO       ?= go
 # Pure Go zstd halves the build; everything works without a C compiler.
 TAGS     := pebblegozstd
 BIN      := bin
-# The packages whose tests take longest or mostly wait come first, so that the others fill the time in which they wait.
-PACKAGES := $(addprefix ./internal/,test/e2e test/sim test/regions test/released node gateway/httpkv gateway/redis cli/nodes test/nameservers control/provision console cli node/storage) ./...
-# The tests of these packages run whole clusters, releases or deployments, so make test leaves them to make check.
-NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|regions|released|shipped|sim$$)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|records|ring|settings|watch)
-QUICK    = $$($(GO) list -tags $(TAGS) $(addprefix ./internal/,gateway/httpkv gateway/redis node/storage console) ./... | grep -vE '$(NOT_QUICK)')
+# Tests come in three groups. Those of the simulation need its runtime. The next run whole clusters, releases or deployments as processes.
+# The others are quick. In each group, the packages that take longest come first.
+SIMULATED := ./internal/test/sim ./internal/test/regions
+NOT_QUICK := /deploy|/test/(bench|chaos|e2e|nameservers|released|shipped)|/cli/(access|backups|bench$$|connect|dev|habits|importexport|nodes|records|ring|settings|watch)
+OTHERS     = $(GO) list -tags $(TAGS) $(addprefix ./internal/,test/e2e test/released cli/importexport gateway/httpkv gateway/redis node node/storage console) ./... | grep -vE '/test/(sim|regions)$$'
+PROCESSES  = $$($(OTHERS) | grep -E '$(NOT_QUICK)')
+QUICK      = $$($(OTHERS) | grep -vE '$(NOT_QUICK)')
 BUF      := $(GO) tool -modfile=proto/buf.mod buf
 FUZZTIME ?= 20s
 FIRST    ?= 1
@@ -24,7 +26,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check format compile test-tools test-go test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-disks sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench clean
+.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -38,33 +40,35 @@ run: build ## Run a cluster of three nodes on this machine until Ctrl-C (ARGS="-
 	@exec $(BIN)/kvctl dev $(ARGS)
 
 # Without optimizations, compiling takes a third less time, and that is most of the first run. Tests that build programs do so too.
+# THOROUGH=1 is for make check: it shares the usual compilation, includes the slow tests of these packages, and leaves vet to make lint.
+ifndef THOROUGH
 test: export GOFLAGS := '-gcflags=all=-N -l -dwarf=false' $(shell $(GO) env GOFLAGS)
+endif
 test: export GOGC = 400
 test: COMPILE = $(QUICK)
 test: format compile ## Check formatting, run vet, and run the quick tests, which need only Go
-	@$(MAKE) --no-print-directory -j 2 quick-vet quick-tests GOFLAGS="$$GOFLAGS"
+	@$(MAKE) --no-print-directory -j 2 $(if $(THOROUGH),,quick-vet) quick-tests GOFLAGS="$$GOFLAGS"
 
 quick-vet:
 	$(GO) vet -tags $(TAGS) ./...
 
 quick-tests:
-	@$(GO_TEST) -short $(QUICK)
+	@$(GO_TEST) $(if $(THOROUGH),,-short) $(QUICK)
 
-# What is built comes first, side by side: one job uses the processors while another one downloads, and tests have fewer
-# compilers beside them.
 check: ## Run all tests and linters, also with real processes, the previous release, other languages, the chart and the packages
-	@$(MAKE) --no-print-directory -j 3 lint test-tools
-	@$(MAKE) --no-print-directory -j 2 test-go test-deploy
-	@$(MAKE) --no-print-directory sim-disks sim FIRST=2 SEEDS=4 MINUTES=2
-	@$(MAKE) --no-print-directory sim-replay ONLY=sim FIRST=4 SEEDS=1 MINUTES=1 FAULTS=autonomy
+	@$(MAKE) --no-print-directory -j 1 THOROUGH=1 lint portable test test-processes test-deploy test-simulated
 
-release-check: ## Run the long tests, one after the other: hours (needs root and Docker)
-	$(MAKE) -j 1 check check-proto race sim-long sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-shipped test-kubernetes test-packages
+release-check: export FULL_SIZE = 1
+release-check: ## Run all tests at their full size, and the long ones, one after the other: hours (needs root and Docker)
+	$(MAKE) -j 1 check check-proto race sim-long sim-replay sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-shipped test-kubernetes test-packages
 
-# test-deploy needs these from other modules.
+repeat: ## Run the tests that are new or changed since BASE=HEAD, each TIMES=20 times
+	@FULL_SIZE=1 internal/test/repeat.sh $(or $(BASE),HEAD) $(GO_TEST) -count=$(or $(TIMES),20) -timeout 0
+
+# These come from other modules. gotestsum records the time of each test for .ci/run.
 test-tools:
-	@deploy/helm/test/test.sh chart -run '^$$' >/dev/null
-	@GOMAXPROCS=1 deploy/packages/nfpm.sh
+	@deploy/packages/nfpm.sh
+	@$(GO) build -modfile=internal/test/gotestsum.mod -o $(BIN)/tools/ gotest.tools/gotestsum
 
 test-deploy:
 	@$(GO) build -tags $(TAGS) -ldflags='-s -w' -o $(BIN)/deploy/ ./cmd/kvnode ./cmd/kvorch ./cmd/kvctl
@@ -72,14 +76,14 @@ test-deploy:
 	@deploy/packages/test.sh files
 	@deploy/release/test.sh
 
-# Some packages mostly wait, for processes or for time to pass: one more than there are processors runs at once, and so do
-# twice as many of the tests that can run beside others. Go links in two thirds of the time without the C compiler, which
-# only kvnode's constructor in C needs.
-GO_TEST = $(GO) test -vet=off -tags $(TAGS) -ldflags='-w -linkmode=internal' -ldflags=./cmd/kvnode=-w -timeout 45m \
-	-p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2))
+# Many tests mostly wait, for processes or for time to pass, so twice as many of a package run at once as there are processors. Go links
+# in two thirds of the time without the C compiler, which only kvnode's constructor in C needs.
+GO_TEST_COMMAND ?= $(GO) test
+GO_TEST = $(GO_TEST_COMMAND) -vet=off -tags $(TAGS) -ldflags='-w -linkmode=internal' -ldflags=./cmd/kvnode=-w -timeout 20m \
+	-parallel $$(($$(getconf _NPROCESSORS_ONLN) * 2))
 
-test-go:
-	$(GO_TEST) $(PACKAGES)
+test-processes: ## Run the tests with real processes, and with the programs and the data of the releases
+	@$(GO_TEST) $(PROCESSES)
 
 lint: lint-go lint-languages ## Check formatting, and run the checks of go vet and staticcheck, and the linters of JavaScript, Python and Java
 
@@ -92,38 +96,44 @@ lint-go: export GOMEMLIMIT = 3GiB
 lint-go: format compile
 	$(GO) run internal/test/lint/main.go -tags $(TAGS) ./...
 
-portable: ## Check that the Go client compiles for Windows, and the programs for macOS
-	GOOS=windows GOARCH=amd64 $(GO) build '-gcflags=all=-N -l -dwarf=false' ./client/...
-	GOOS=darwin GOARCH=arm64 $(GO) build '-gcflags=all=-N -l -dwarf=false' -tags $(TAGS) ./cmd/...
+portable: export GOGC = 400
+portable: ## Check the types of the Go client for Windows, and of the programs for macOS
+	$(GO) run internal/test/lint/portable.go windows amd64 ./client/...
+	$(GO) run internal/test/lint/portable.go darwin arm64 -tags=$(TAGS) ./cmd/...
 
 format:
 	@unformatted="$$(gofmt -l cmd client deploy internal)"; if [ -n "$$unformatted" ]; then echo "gofmt: $$unformatted"; exit 1; fi
 
 # Each package is compiled on one processor: a sixth less work than if several share one.
+compile test-tools: export GOGC = 400
 compile:
 	@echo "compiling (the first time this takes a few minutes) ..."
 	@$(GO) list -deps -test -tags $(TAGS) ./... >/dev/null # downloads the modules side by side
 	@GOMAXPROCS=1 $(GO) list -p $$(getconf _NPROCESSORS_ONLN) -export -deps -test -tags $(TAGS) $(or $(COMPILE),./...) >/dev/null
 
 race: ## Run the tests under the race detector, the simulation with four seeds
-	KVASIR_SIM_SEEDS=4 KVASIR_SIM_FIRST=2 KVASIR_SIM_MINUTES=2 $(GO) test -race -vet=off -tags $(TAGS) -ldflags=-w -timeout 90m $(PACKAGES)
+	KVASIR_SIM_SEEDS=4 KVASIR_SIM_FIRST=2 KVASIR_SIM_MINUTES=2 $(GO) test -race -vet=off -tags $(TAGS) -ldflags=-w -timeout 90m $(SIMULATED) $(PROCESSES) $(QUICK)
 
 # Simulations are built with a runtime that schedules goroutines by the seed. Nothing else is.
-SIM_TEST = $(GO) test -overlay $(BIN)/overlay/overlay.json -vet=off -count=1 -timeout 4h -v
+SIM_TEST = $(GO_TEST_COMMAND) -overlay $(BIN)/overlay/overlay.json -vet=off -ldflags='-w -linkmode=internal' -count=1 -timeout 4h -v
 PROTOCOLS = ./internal/core/caspaxos,./internal/core/txn,./internal/core/partition,./internal/core/changelog,./internal/node/coordinator,./internal/node/replica,./internal/node/feed,./internal/node/handoff,./internal/node/antientropy
 
 overlay:
 	@$(GO) run ./internal/test/sim/replay/overlay $(BIN)/overlay
 
-sim: overlay ## Simulate whole clusters under faults: SEEDS seeds from FIRST on, MINUTES of load each (FAULTS=a,b for some)
-	KVASIR_SIM_SEEDS=$(SEEDS) KVASIR_SIM_FIRST=$(FIRST) KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_SIM_FAULTS=$(FAULTS) \
+sim: overlay ## Simulate whole clusters under faults: SEEDS seeds from FIRST on, MINUTES of load each (FAULTS=a,b and FEATURES=a,b instead of those that a seed draws)
+	KVASIR_SIM_SEEDS=$(SEEDS) KVASIR_SIM_FIRST=$(FIRST) KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_SIM_FAULTS=$(FAULTS) KVASIR_SIM_FEATURES=$(FEATURES) \
 		$(SIM_TEST) -tags $(TAGS),simulation $(SIM_FLAGS) -run '^TestSim$$' ./internal/test/sim
 
 sim-replay: ## Run each seed of sim and sim-regions twice, and compare the digests (ONLY=sim or sim-regions)
 	@KVASIR_REPLAY_TWICE=1 $(MAKE) --no-print-directory $(or $(ONLY),sim sim-regions)
 
-sim-disks: overlay ## Run the directed tests with slow or damaged disks or with assertions, which need the build of the simulation
-	$(SIM_TEST) -tags $(TAGS),simulation -run '^Test(Replayed|Asserted)' ./internal/test/sim ./internal/node/storage ./internal/core/partition ./client
+# Some tests of other packages need the build of the simulation, for slow disks or for assertions. The last run shows that stock Go can simulate.
+test-simulated: overlay ## Run the directed tests of the simulation, and a few of its seeds
+	@$(MAKE) --no-print-directory compile COMPILE='-overlay $(BIN)/overlay/overlay.json $(SIMULATED)' TAGS=$(TAGS),simulation
+	KVASIR_SIM_FIRST=2 KVASIR_SIM_SEEDS=3 KVASIR_SIM_MINUTES=1 $(SIM_TEST) -tags $(TAGS),simulation $(SIMULATED)
+	GOTESTSUM_JSONFILE= $(SIM_TEST) -tags $(TAGS),simulation -run '^Test(Replayed|Asserted)' ./internal/node/storage ./internal/core/partition ./client
+	GOTESTSUM_JSONFILE= $(GO_TEST) -run '^TestAMinuteOnStockGo$$' ./internal/test/sim
 
 sim-unreached: ## Run sim and sim-regions, and list the branches of the protocols that no seed has reached
 	@$(MAKE) --no-print-directory sim SIM_FLAGS='-coverpkg=$(PROTOCOLS) -coverprofile=$(BIN)/sim.cover'
@@ -134,21 +144,21 @@ sim-unreached: ## Run sim and sim-regions, and list the branches of the protocol
 sim-long: ## Simulate 12 cluster hours under faults
 	@$(MAKE) --no-print-directory sim SEEDS=180
 
-sim-regions: overlay ## Simulate linked clusters, and a cluster over three regions, under faults: SEEDS seeds of each
+sim-regions: overlay ## Simulate a cluster over three regions under faults: SEEDS seeds
 	KVASIR_REGIONS_SEEDS=$(SEEDS) KVASIR_REGIONS_FIRST=$(FIRST) $(SIM_TEST) -tags $(TAGS),simulation $(SIM_FLAGS) -run UnderFaults ./internal/test/regions
 
 day: ## Simulate a day of the policy and the planner with NODES=1000 nodes, from SEED=1
 	KVASIR_DAY_NODES=$(or $(NODES),1000) KVASIR_DAY_SEED=$(or $(SEED),1) $(GO) test -tags $(TAGS) -count=1 -timeout 4h -v -run '^TestADay$$' ./internal/control/orchestrator
 
 sim-mutants: overlay ## Check the simulation's checker: it finds every planted bug (MUTANTS=a,b for some)
-	KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_MUTANTS=$(MUTANTS) \
+	FULL_SIZE=1 KVASIR_SIM_MINUTES=$(MINUTES) KVASIR_MUTANTS=$(MUTANTS) \
 		$(SIM_TEST) -tags $(TAGS),simulation,mutants -run '^TestMutants' ./internal/test/sim
 
 e2e: build ## Kill, pause and restart real processes under load, in full length
-	KVASIR_E2E=full $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run 'TestE2E' ./internal/test/e2e
+	FULL_SIZE=1 KVASIR_E2E=full $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run 'TestE2E' ./internal/test/e2e
 
 e2e-link: ## Write to two linked clusters of real processes for 20 minutes, with a cut of 10 and a node killed in each
-	KVASIR_LINK_RUN=20m $(GO) test -tags $(TAGS) -count=1 -timeout 40m -v -run '^TestLinkedClusters$$' ./internal/test/e2e
+	FULL_SIZE=1 KVASIR_LINK_RUN=20m $(GO) test -tags $(TAGS) -count=1 -timeout 40m -v -run '^TestLinkedClusters$$' ./internal/test/e2e
 
 chaos: MINUTES = 10
 chaos: ## Break real processes, networks and disks for MINUTES, each fault at least 5 times (needs root)
@@ -188,7 +198,7 @@ compose-up: image ## Run the compose cluster: 3 orchestrators, 5 nodes in 3 zone
 compose-down: ## Stop the compose cluster, with what it launched, and delete its data (asks first on a terminal; YES=1: it does not)
 	@YES=$(YES) deploy/compose/compose.sh down
 
-test-compose: ## Test the compose cluster; skipped where no Docker engine answers
+test-compose: ## Test the compose cluster (FULL_SIZE=1: with scaling, cuts and TLS); skipped where no Docker engine answers
 	@deploy/compose/test.sh
 
 test-kubernetes: build ## Follow docs/operate/kubernetes.md on a real API server, with Pods as containers, under load (needs root and Docker)
@@ -197,7 +207,7 @@ test-kubernetes: build ## Follow docs/operate/kubernetes.md on a real API server
 test-packages: ## Check packages and units, and install, upgrade and remove the deb in a fresh Debian (needs root)
 	@deploy/packages/test.sh installation
 
-test-shipped: ## Run the deb under its units' filter of system calls, and the image, with more data than memory (needs root; ONLY=Units or Image)
+test-shipped: ## Run the deb under its units' filter of system calls, and the image, with more data than memory (needs root; ONLY=Units or Image; FULL_SIZE=1: 1 GB)
 	@internal/test/shipped/test.sh -run '^Test$(ONLY)'
 
 test-console: ## Test the console in Chromium (root fetches it from Debian), and draw docs/operate/pictures/console-*.png (PICTURES=dir: all pages in all sizes)

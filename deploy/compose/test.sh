@@ -1,7 +1,7 @@
 #!/bin/sh
-# Tests the compose cluster, first without and then with a provisioner. Containers are killed,
-# deleted and paused, networks are cut, and load changes. After each step the cluster must
-# recover by itself. The test is skipped if no Docker engine answers.
+# Tests the compose cluster, first without and then with a provisioner. Containers are killed and
+# deleted. With FULL_SIZE=1 they are also paused, networks are cut, load changes, and TLS is on. After
+# each step the cluster must recover by itself. The test is skipped if no Docker engine answers.
 set -e
 cd "$(dirname "$0")/../.."
 if ! docker info >/dev/null 2>&1; then
@@ -18,7 +18,8 @@ for i in 1 2 3 4 5 6; do export "KVASIR_PORT_$i=$((7700 + 10 * (i - 1)))" "KVASI
 all=127.0.0.1:7700,127.0.0.1:7710,127.0.0.1:7720,127.0.0.1:7730,127.0.0.1:7740
 endpoints=$all
 main="${COMPOSE_PROJECT_NAME}_default" cut="${COMPOSE_PROJECT_NAME}_cut"
-replace_after=20
+replace_after=5
+[ -z "$FULL_SIZE" ] || replace_after=20 # a pause has to be shorter
 began=$(date +%s)
 . deploy/compose/lib.sh
 
@@ -245,10 +246,15 @@ deploy/docker/build.sh "$KVASIR_IMAGE"
 alone
 plain
 autonomy
-paused_for_a_moment
-partition
-scaling
+if [ -n "$FULL_SIZE" ]; then
+	paused_for_a_moment
+	partition
+	scaling
+fi
 replaced "$(others | head -1)" delete
-replaced "$(others | tail -1)" docker pause # the one that was launched just now
 expect again kvctl get greeting
-secure
+if [ -n "$FULL_SIZE" ]; then
+	replaced "$(others | tail -1)" docker pause # the one that was launched just now
+	expect again kvctl get greeting
+	secure
+fi

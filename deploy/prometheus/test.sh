@@ -22,4 +22,4 @@ elif [ ! -x "$tools/promtool" ] && ! (unpack); then
 	exit 0
 fi
 make --no-print-directory build
-KVASIR_PROMETHEUS="$tools" ${GO:-go} test -tags "${TAGS:-pebblegozstd}" -count=1 -timeout 10m -v ./deploy/prometheus
+KVASIR_PROMETHEUS="$tools" ${GO:-go} test -tags "${TAGS:-pebblegozstd}" -vet=off -ldflags=-w -count=1 -timeout 10m -v ./deploy/prometheus

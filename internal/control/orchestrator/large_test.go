@@ -14,7 +14,7 @@ import (
 // A thousand nodes form a ring of 65,536 vnodes, get a wider namespace, and a hundred more
 // begin to take slots: each step is decided and applied in seconds.
 func TestLargeRing(t *testing.T) {
-	slow.Test(t) // plans 327,680 slots
+	slow.Long(t) // plans 327,680 slots
 	cfg := testConfig(1)
 	cfg.Bootstrap.Vnodes, cfg.Bootstrap.FoundingNodes = 1<<16, 1000
 	began := time.Now()

@@ -253,7 +253,7 @@ func (h *history) step(r *rand.Rand, equal bool) {
 
 // Over long sequences of additions, removals and replacements, the number of sets and pairs stays proportional to the number of nodes.
 func TestCopysetsOverLongSequences(t *testing.T) {
-	slow.Test(t) // makes thousands of plans
+	slow.Long(t) // makes thousands of plans
 	for _, tc := range []struct{ nodes, vnodes, steps int }{{3, 256, 200}, {12, 256, 200}, {30, 1024, 100}, {99, 2048, 60}, {1000, 8192, 10}} {
 		for _, zones := range []int{1, 3, 5} {
 			for _, equal := range []bool{true, false}[:min(zones, 2)] {

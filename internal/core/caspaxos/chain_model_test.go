@@ -8,6 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // TestChainModel runs rules 14 to 17 with two proposers and three replicas, in every order of events, on the package's own functions. A
@@ -19,7 +20,7 @@ func TestChainModel(t *testing.T) {
 	for _, without := range []chainRule{allRules, decidedBase, acceptByBase, orderByBase, confirmReads} {
 		t.Run("without "+string(without), func(t *testing.T) {
 			m := &chainModel{without: without, seen: map[chainState]bool{}, records: map[chainRound]record.Record{}, ballots: maxBallots}
-			if testing.Short() && without == allRules {
+			if !slow.FullSize() && without == allRules {
 				m.ballots--
 			}
 			for m.add(chainState{}); len(m.next) > 0 && m.wrong == ""; {

@@ -8,6 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // TestCacheModel runs all sequences of some events with the real rounds, and the real cache of one proposer (rule 16). It and another
@@ -15,7 +16,7 @@ import (
 // what was decided before it.
 func TestCacheModel(t *testing.T) {
 	events, length := []string{"read", "write", "fail", "fail after the accept", "prune", "other write", "other prune", "collect", "evict"}, 6
-	if testing.Short() {
+	if !slow.FullSize() {
 		length = 5
 	}
 	for sequence := make([]int, length); ; {

@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 var feedRounds = flag.Int("feed-rounds", 3, "how many rounds of TestFeedModel may fail; each further one takes 40 times as long")
@@ -29,7 +30,7 @@ func TestFeedModel(t *testing.T) {
 	for _, without := range []omission{nothing, rewriting, carrying, siblings, carriedLocks} {
 		t.Run("without "+string(without), func(t *testing.T) {
 			m, rounds := &feedModel{without: without}, *feedRounds
-			if testing.Short() {
+			if !slow.FullSize() {
 				rounds = 2
 			}
 			m.explore(nil, rounds)

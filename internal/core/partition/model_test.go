@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"slices"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // TestModel explores the rules of DESIGN.md with three replicas and two rows, in every order of events. Each reply is a step. Accepts and
@@ -13,8 +15,8 @@ import (
 func TestModel(t *testing.T) {
 	for name, s := range scenarios {
 		t.Run(name, func(t *testing.T) {
-			if testing.Short() && !s.quick {
-				t.Skip("it takes many seconds")
+			if !s.quick {
+				slow.Long(t)
 			}
 			states, wrong := s.explore("")
 			if t.Logf("%d states", states); wrong != "" {
@@ -32,8 +34,8 @@ func TestModelNeedsEveryRule(t *testing.T) {
 		"17 recover": "along", "17 read": "along",
 	} {
 		t.Run(rule, func(t *testing.T) {
-			if testing.Short() && !scenarios[name].quick {
-				t.Skip("it takes many seconds")
+			if !scenarios[name].quick {
+				slow.Test(t)
 			}
 			states, wrong := scenarios[name].explore(rule)
 			if t.Logf("%d states: %s", states, wrong); wrong == "" {

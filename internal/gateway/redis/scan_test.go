@@ -46,7 +46,7 @@ func (c *cluster) everyKind(t *testing.T) map[string]*talk {
 
 // Reading all keys takes several times as long as a script may take here.
 func TestScansHaveNoTimeLimit(t *testing.T) {
-	slow.Test(t)
+	slow.Long(t)
 	t.Parallel()
 	c := startCluster(t, 1)
 	kinds := c.everyKind(t)
@@ -89,7 +89,7 @@ func (c *talk) wantLong(reply string) {
 }
 
 func TestScansOfLongKeys(t *testing.T) {
-	slow.Test(t)
+	slow.Long(t)
 	t.Parallel()
 	c := startCluster(t, 1)
 	keys := numbered("%04000d", 9000) // 34 MiB

@@ -29,7 +29,7 @@ func (c *talk) exec(commands ...[]string) (reply string) {
 }
 
 func TestWatchOfManyKeys(t *testing.T) {
-	slow.Test(t)
+	slow.Long(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	for _, rule := range []string{"none", "tag"} {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -20,6 +21,7 @@ import (
 // One of three nodes is killed and its disk removed, then one stands still: with no command
 // given there are three again, every vnode has its replicas, and no operation fails.
 func TestE2EAutonomy(t *testing.T) {
+	slow.Long(t)
 	besideOthers(t)
 	r := startWith(t, devcluster.Settings{Nodes: 3, Orchestrators: 1, Zones: 3, Autonomy: true})
 	data := large{r: r, c: r.steadyClient(), keys: scale(2_000, 50_000), size: 1 << 10}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/capacity"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -171,6 +172,7 @@ func (r *rig) within(after uint64) {
 // With every orchestrator dead for longer than a dead node is waited for, operations go on;
 // when they are back, nobody is taken for dead.
 func TestE2ENoOrchestratorForAWhile(t *testing.T) {
+	slow.Long(t)
 	besideOthers(t)
 	r := startWith(t, devcluster.Settings{Nodes: 3, Orchestrators: 3, Zones: 3, Autonomy: true, CPULimit: 2})
 	l := loadOn(t, r.steadyClient(), scale(100.0, 1000.0))

@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 func TestALinkWithUsersAndRights(t *testing.T) {
@@ -138,6 +139,7 @@ func (l *linkedLoad) check(t *testing.T, c *client.Client) map[string]client.Rec
 
 // The link is cut for half of the run. In make e2e-link, the log of one cluster then reaches back far enough, and that of the other does not.
 func TestLinkedClusters(t *testing.T) {
+	slow.Long(t)
 	t.Parallel()
 	length, badLength := time.ParseDuration(cmp.Or(os.Getenv("KVASIR_LINK_RUN"), "16s"))
 	bin, err := programs.Today()

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -207,6 +208,7 @@ func (l large) restart() {
 // while hints with older values are still on their way. At most a fifth of the bytes
 // stays on each disk, and nothing comes back.
 func TestE2ERemovedRecordsFreeTheDisks(t *testing.T) {
+	slow.Long(t)
 	besideOthers(t)
 	r := start(t, 3, 1)
 	l := large{r: r, c: r.steadyClient(), keys: scale(16_000, 140_000), size: scale(3<<10, 4<<10)}

@@ -25,6 +25,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -204,6 +205,7 @@ func (r *rig) copiesAre(state topology.CopyState) {
 // stopped. None lacks a write that was acknowledged before it began; and each policy does
 // what it promises.
 func TestE2EReportsAreExact(t *testing.T) {
+	slow.Long(t)
 	besideOthers(t)
 	r := startWith(t, devcluster.Settings{Nodes: 3, Orchestrators: 3, Reporting: 1, Zones: 3, ReplaceAfter: 10 * time.Minute})
 	c := r.client(client.WithTimeout(20 * time.Second))

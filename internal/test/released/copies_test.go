@@ -100,7 +100,7 @@ func ways() (all []way) {
 // testdata/copies.tar.xz has what the kvctl of earlier commits made of the sources: COMMIT/SOURCE/export.jsonl from export --format jsonl,
 // scan.jsonl from scan -o json, and backup from backup create. So the values of the sources must not change.
 func TestCopies(t *testing.T) {
-	slow.Test(t)
+	slow.Long(t)
 	here, other := startSite(t, 3), startSite(t, 1)
 	here.kvctl("context", "add", "other", "--endpoints", other.address(0))
 	old := unpack(t, "testdata", "copies.tar.xz")

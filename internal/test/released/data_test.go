@@ -18,6 +18,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/harness/await"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // The documents of kvctl that are kept with a release's data, and how to get them.
@@ -82,6 +83,7 @@ func TestData(t *testing.T) {
 
 // A stored cluster reaches the lowest version at which nodes serve, although one of its nodes never starts again.
 func TestDataWithADeadNode(t *testing.T) {
+	slow.Long(t)
 	for _, release := range releases(t, "config.json") {
 		t.Run(filepath.Base(release), func(t *testing.T) {
 			c := newCluster(t, buildToday(t), unpack(t, release, "data.tar.*"))

@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/programs"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // buildRelease returns a directory with the programs of a release, built from the clone's history.
@@ -76,7 +77,10 @@ const previousRelease = "38ca4c4"
 //
 // The release raises its version with the features that it uses. A conversion gives it 10.
 func TestRoll(t *testing.T) {
-	t.Run("from version 0", func(t *testing.T) { roll(t, 0) })
+	t.Run("from version 0", func(t *testing.T) {
+		slow.Long(t)
+		roll(t, 0)
+	})
 	t.Run("from version 10", func(t *testing.T) { roll(t, 10) })
 }
 

@@ -12,14 +12,23 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 const (
 	// user is that of the image.
-	user        = 65532
-	memoryBytes = 256 << 20
-	patience    = 15 * time.Minute
+	user     = 65532
+	patience = 15 * time.Minute
 )
+
+// The least memory and data with which nodes read past the page cache.
+var memoryBytes, importBytes, requests = 128 << 20, 150 << 20, 4000
+
+func init() {
+	if slow.FullSize() {
+		memoryBytes, importBytes, requests = 256<<20, 1e9, 20_000
+	}
+}
 
 // A launcher returns the command that runs a process, and a function that kills it.
 type launcher func(*testing.T, *process) (_ *exec.Cmd, kill func())

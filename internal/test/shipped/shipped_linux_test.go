@@ -2,6 +2,7 @@ package shipped
 
 import (
 	"bufio"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -18,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // unpackDebs returns a directory with the files of the packages.
@@ -37,7 +39,7 @@ func TestUnits(t *testing.T) {
 	bin, units := root+"/usr/bin", root+"/usr/lib/systemd/system/"
 	unit := read(t, units+"kvnode.service")
 	orchestrator, node := underUnit(t, bin, read(t, units+"kvorch.service")), underUnit(t, bin, unit)
-	index, launchers := packageIndex(t), [4]launcher{orchestrator, node, node, node}
+	index, launchers := newCorpus(t), [4]launcher{orchestrator, node, node, node}
 	c := startCluster(t, bin, fillAndLose(t, bin, index, launchers), launchers)
 	c.restore(index)
 
@@ -68,23 +70,19 @@ func TestImage(t *testing.T) {
 		t.Skip("it needs a Docker engine")
 	}
 	l := inImage(image)
-	fillAndLose(t, bin, packageIndex(t), [4]launcher{l, l, l, l})
+	fillAndLose(t, bin, newCorpus(t), [4]launcher{l, l, l, l})
 }
 
-// fillAndLose imports a large file, serves it while a node is killed, and kills all processes once the last write is archived.
+// fillAndLose imports a large file, serves it while a node is killed, and kills all processes once the last write is saved. At the
+// full size it is saved by the archive, which takes minutes, and otherwise by a backup.
 func fillAndLose(t *testing.T, bin string, index corpus, launchers [4]launcher) (backups string) {
 	backups = openDir(t)
 	must(t, os.Chown(backups, user, user))
 	c := startCluster(t, bin, backups, launchers)
 	c.kvctl("import", index.write(t, index.records))
-	// A replica that catches up fills the feed, so the first backup needs all its buffers.
-	behind := c.processes[3]
-	behind.kill()
-	c.kvctl("import", index.write(t, index.records/8))
-	c.start(behind)
-	c.kvctl("namespace", "set", "default", "--feed", "1h")
-	c.kvctl("backup", "schedule", backups, "--every", "24h", "--continuous")
-	c.awaitArchive(backups, time.Time{})
+	if slow.FullSize() {
+		c.beginArchive(backups, index)
+	}
 
 	victim := c.processes[2]
 	c.serve(index, "archived", victim.kill)
@@ -92,12 +90,29 @@ func fillAndLose(t *testing.T, bin string, index corpus, launchers [4]launcher) 
 	c.start(victim)
 	c.awaitHealth()
 	c.outgrewMemory(c.processes[1])
-	c.awaitArchive(backups, lastWrite)
+	if slow.FullSize() {
+		c.awaitArchive(backups, lastWrite)
+	} else {
+		c.kvctl("backup", "schedule", backups, "--every", "24h")
+		c.await(func(out string) bool { return strings.Contains(out, `"namespaces"`) }, "backup", "ls", backups, "-o", "json")
+	}
 	for _, p := range c.processes {
 		p.kill()
 		checkPrivate(t, p.dir)
 	}
 	return backups
+}
+
+// beginArchive returns when the nodes have made a first backup, and archive the changes.
+func (c *cluster) beginArchive(backups string, index corpus) {
+	// A replica that catches up fills the feed, so the first backup needs all its buffers.
+	behind := c.processes[3]
+	behind.kill()
+	c.kvctl("import", index.write(c.t, index.records/8))
+	c.start(behind)
+	c.kvctl("namespace", "set", "default", "--feed", "1h")
+	c.kvctl("backup", "schedule", backups, "--every", "24h", "--continuous")
+	c.awaitArchive(backups, time.Time{})
 }
 
 // restore restores what fillAndLose has written, and compares every record.
@@ -120,8 +135,6 @@ func (c *cluster) restore(index corpus) {
 
 const (
 	imported      = "package"
-	importBytes   = 1e9
-	requests      = 20_000
 	noDirectReads = "direct reads are not possible"
 )
 
@@ -136,10 +149,28 @@ type corpus struct {
 func (c corpus) value(i int) string { return c.texts[i%len(c.texts)] }
 
 // packageIndex returns the entries of Debian's index.
-func packageIndex(t *testing.T) corpus {
-	c := corpus{texts: strings.Split(strings.ToValidUTF8(output(t, "apt-cache", "dumpavail"), "?"), "\n\n")}
-	if len(c.texts) < 10_000 {
+func packageIndex(t *testing.T) []string {
+	texts := strings.Split(strings.ToValidUTF8(output(t, "apt-cache", "dumpavail"), "?"), "\n\n")
+	if len(texts) < 10_000 {
 		t.Fatal("the index of packages is missing: run apt-get update")
+	}
+	return texts
+}
+
+// noise returns texts that hardly compress, so that few of them fill a disk.
+func noise() (texts []string) {
+	random, content := rand.NewChaCha8([32]byte{}), make([]byte, 2400)
+	for range 10_000 {
+		_, _ = random.Read(content) // it never fails
+		texts = append(texts, base64.StdEncoding.EncodeToString(content))
+	}
+	return texts
+}
+
+func newCorpus(t *testing.T) corpus {
+	c := corpus{texts: noise()}
+	if slow.FullSize() {
+		c.texts = packageIndex(t)
 	}
 	for size := 0; size < importBytes; c.records++ {
 		size += len(c.value(c.records))

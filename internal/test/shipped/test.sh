@@ -18,7 +18,7 @@ if [ -n "$missing" ] || [ -z "$(apt-cache pkgnames hello)" ]; then apt-get updat
 work="$(mktemp -d)" image=
 trap 'rm -rf "$work"; [ -z "$image" ] || docker rmi "$image" >/dev/null' EXIT
 deploy/packages/build.sh "$work"
-if docker info >/dev/null 2>&1; then
+if [ "$2" != ^TestUnits ] && docker info >/dev/null 2>&1; then
 	deploy/docker/build.sh "kvasir:shipped-$$"
 	image="kvasir:shipped-$$"
 fi
