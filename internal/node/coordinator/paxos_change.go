@@ -61,7 +61,7 @@ func (c *keyChange) obsolete(now time.Time) bool {
 // limit sets when the time of a client's change is over.
 func (c *keyChange) limit(deadline, startBy time.Time) {
 	c.deadline = deadline
-	if !c.named {
+	if !c.named && !mutant.On("start-by-ignored") {
 		c.startBy = startBy
 	}
 }

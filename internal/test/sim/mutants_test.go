@@ -110,7 +110,7 @@ var generalBugs = []plantedBug{
 var conversionBugs = []plantedBug{
 	{"transaction-outlives-its-rule", "a transaction writes pages by the partition rule from before a switch", ""},
 	{"one-partition-left-to-scan", "a copier leaves all changes to the scan of a namespace with one partition", ""},
-	{"late-write-gets-another-round", "a write gets a new ballot after the time by which it had to start", ""},
+	{"start-by-ignored", "a conditional namespace takes a write after the time by which it had to start", ""},
 	{"copy-loads-values", "a copier's round reads the values that it replaces", ""},
 	{"notes-taken-for-pages", "a copier asks the source for the owner of each note of a RENAME", ""},
 }

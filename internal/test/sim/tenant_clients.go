@@ -57,8 +57,8 @@ func (t *tenant) write(at *site, by protocolName, key, value string, send func()
 // later write mends what a copy has missed of it.
 const (
 	scribes      = 3
-	scribeKeys   = 80
-	maxFillBytes = 2500
+	scribeKeys   = 120
+	maxFillBytes = 1600
 	// notePart is in the keys of scribes, and is followed by the scribe's number.
 	notePart = "/note"
 )
