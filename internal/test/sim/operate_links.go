@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 )
 
@@ -49,7 +50,7 @@ type rivalWrite struct {
 
 func (t *tenant) startRival(rng *rand.Rand, own *site) {
 	options := []client.CallOption{client.Namespace(t.name), client.WithoutRetries()}
-	t.startClient("rival in "+own.name, rng, own, thinkTime{usual: 500 * time.Millisecond}, func(at *site) bool {
+	t.startClient("rival in "+own.name, rng, own, thinkTime{500 * time.Millisecond, 500 * time.Millisecond, topology.Held}, func(at *site) bool {
 		// The keys in use change with time, so that earlier ones come to rest.
 		key := fmt.Sprint("{g4}/contested", int(time.Since(t.r.history.began).Seconds())/4+rng.IntN(3))
 		var receipt client.Receipt

@@ -156,21 +156,22 @@ func (c RunConfig) reports() bool {
 // zones returns the number of zones in runs with control loops.
 func (c RunConfig) zones() int { return []int{1, 3}[c.Seed/2%2] }
 
-// vnodes returns the number of vnodes at home. A scan reads 16 of them at a time, so some runs with copiers have more.
+// seemsLarge holds in half of the runs with conversions. The scans and moves of home then take many seconds, as those of large namespaces do.
+func (c RunConfig) seemsLarge() bool {
+	return c.Has(Conversions) && streamOf(c.Seed, "slow copies").IntN(2) == 0
+}
+
+// vnodes returns the number of vnodes at home. A scan reads 16 of them at a time.
 func (c RunConfig) vnodes() int {
-	if c.Has(Conversions) {
-		return oneOf(streamOf(c.Seed, "vnodes"), 16, 32, 32)
+	if c.seemsLarge() {
+		return 32
 	}
 	return 16
 }
 
-// configure has nodes serve HTTP. In three seeds of seven, they keep even the small values of a simulation in blob files. In half of
-// the runs with conversions, a copier's scan takes many seconds, as that of a large namespace does.
+// configure has nodes serve HTTP. In three seeds of seven, they keep even the small values of a simulation in blob files.
 func (c RunConfig) configure(n *node.Config) {
 	n.HTTPListen = hostOf(n.Listen) + httpPort
-	if c.Has(Conversions) && streamOf(c.Seed, "slow copies").IntN(2) == 0 {
-		n.MoveBytesPerSecond = 64 << 10
-	}
 	if c.Seed%7%2 == 1 {
 		n.MinBlobBytes = 16
 	}

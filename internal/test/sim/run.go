@@ -134,6 +134,9 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	wc := Config{
 		Node: func(n *node.Config) {
 			cfg.configure(n)
+			if cfg.seemsLarge() {
+				n.MoveBytesPerSecond = 64 << 10
+			}
 			n.Seams.Intercept = f.messages.intercept
 		},
 		Redis: true, Vnodes: cfg.vnodes(), DiskBytes: runDiskBytes,

@@ -162,7 +162,7 @@ func oneOf[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(
 func (f *faults) disturbMessages(rng *rand.Rand) {
 	fault := messageFault{
 		kind: oneOf(rng, messageKinds...), mishap: oneOf(rng, lostCall, lostReply, delayedCall, overtakenCall), percent: oneOf(rng, 5, 20, 50, 100),
-		to: oneOf(rng, 0, f.anyMember(rng)), delay: oneOf(rng, 5*time.Millisecond, 200*time.Millisecond, 2*time.Second),
+		to: oneOf(rng, 0, f.anyMember(rng)), delay: oneOf(rng, 5*time.Millisecond, 200*time.Millisecond, 2*time.Second, 8*time.Second),
 	}
 	f.note("messages "+string(fault.mishap), "%d%% of the %s to #%d, by up to %s", fault.percent, fault.kind, fault.to, fault.delay)
 	defer f.messages.add(fault)()

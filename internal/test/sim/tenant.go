@@ -61,7 +61,7 @@ var tenantName = regexp.MustCompile(`^(shop|cache|mail)\d+$`)
 func isTenant(namespace string) bool { return tenantName.MatchString(namespace) }
 
 // partitionRules are those of tenants. A tenant's keys have the form {GROUP}/NAME, so tag and the prefix give the same partitions.
-var partitionRules = []string{"key", "key", "none", "none", "tag", "tag", "prefix:/:1"}
+var partitionRules = []string{"key", "none", "none", "none", "tag", "tag", "prefix:/:1"}
 
 // cacheBytes is less than the clients of a tenant write.
 const cacheBytes = 120_000
@@ -142,7 +142,11 @@ func (t *tenant) namespace() *topology.Namespace {
 type step func(at *site) (ok bool)
 
 // thinkTime is the mean pause of a client between two steps. It hurries just before a switch, so that the hold meets requests in all their phases.
-type thinkTime struct{ usual, hurried time.Duration }
+type thinkTime struct {
+	usual, hurried time.Duration
+	// hurriesFrom is a stage of a cutover.
+	hurriesFrom topology.Cutover
+}
 
 // startClient repeats a step until the tenant closes. Without a site of its own, the client uses the primary.
 func (t *tenant) startClient(name string, rng *rand.Rand, own *site, think thinkTime, do step, end func()) {
@@ -151,7 +155,7 @@ func (t *tenant) startClient(name string, rng *rand.Rand, own *site, think think
 		defer end()
 		for !t.closed.Load() && !isClosed(t.r.history.violated) {
 			pause := time.Duration(rng.ExpFloat64() * float64(think.usual))
-			if t.isAboutToSwitch() {
+			if t.isAboutToSwitch(think.hurriesFrom) {
 				pause = time.Duration(rng.Float64() * 2 * float64(think.hurried))
 			}
 			time.Sleep(pause)
@@ -171,9 +175,9 @@ func (t *tenant) startClient(name string, rng *rand.Rand, own *site, think think
 	})
 }
 
-// isAboutToSwitch reports whether a hold is near. While a node is broken, a namespace may be closing for long.
-func (t *tenant) isAboutToSwitch() bool {
-	return t.namespace().Cutover >= topology.Closing && t.r.faults.spareAllNodes()
+// isAboutToSwitch reports whether a hold is near. While a node is broken, a namespace may stay in a stage for long.
+func (t *tenant) isAboutToSwitch(stage topology.Cutover) bool {
+	return t.namespace().Cutover >= stage && t.r.faults.spareAllNodes()
 }
 
 // halt returns when no client has a request under way. None begins until resume is called.

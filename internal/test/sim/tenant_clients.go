@@ -72,9 +72,12 @@ func (t *tenant) startScribe(rng *rand.Rand, scribe int, own *site) {
 		written++
 		return fmt.Sprintf("%d.%d %s", scribe, written, strings.Repeat("v", rng.IntN(maxFillBytes)))
 	}
-	t.startClient(fmt.Sprint("scribe", scribe, " by ", name), rng, own, thinkTime{200 * time.Millisecond, 50 * time.Millisecond}, func(at *site) bool {
+	t.startClient(fmt.Sprint("scribe", scribe, " by ", name), rng, own, thinkTime{200 * time.Millisecond, 50 * time.Millisecond, topology.Closing}, func(at *site) bool {
 		if written == 0 {
-			t.fill(at, keyOf, nextValue)
+			t.fill(at, scribeKeys, keyOf, nextValue)
+			if scribe == 0 && t.purpose == shop && !t.namespace().Conditional {
+				t.fillArchive(at)
+			}
 		}
 		key := keyOf(rng.IntN(2) * rng.IntN(scribeKeys))
 		if !t.read(at, p, key) {
@@ -88,11 +91,17 @@ func (t *tenant) startScribe(rng *rand.Rand, scribe int, own *site) {
 	}, p.close)
 }
 
-// fill writes all keys of a scribe in one batch.
-func (t *tenant) fill(at *site, keyOf func(int) string, nextValue func() string) {
+// fillArchive writes large values that never change, behind all other keys. So a slow scan outlasts the delay of the feed.
+func (t *tenant) fillArchive(at *site) {
+	keyOf := func(i int) string { return fmt.Sprintf("{g9}%s0.archive%d", notePart, i) }
+	t.fill(at, 32, keyOf, func() string { return "archive " + strings.Repeat("a", 16<<10) })
+}
+
+// fill writes some keys in one batch.
+func (t *tenant) fill(at *site, keys int, keyOf func(int) string, nextValue func() string) {
 	var batch []client.Operation
 	var writes []*write
-	for i := range scribeKeys {
+	for i := range keys {
 		key, value := keyOf(i), nextValue()
 		batch = append(batch, client.Operation{Key: []byte(key), Value: []byte(value)})
 		writes = append(writes, t.ledger.begin(key, value))
@@ -131,7 +140,7 @@ var tenantAccounts = []string{"{g0}/account0", "{g0}/account1", "{g1}/account2",
 func (t *tenant) startTeller(rng *rand.Rand) {
 	name := oneOf(rng, t.protocols...)
 	p := t.newProtocol(name, rng)
-	t.startClient("teller by "+string(name), rng, nil, thinkTime{500 * time.Millisecond, 50 * time.Millisecond}, func(at *site) bool {
+	t.startClient("teller by "+string(name), rng, nil, thinkTime{500 * time.Millisecond, 50 * time.Millisecond, topology.Closing}, func(at *site) bool {
 		if !t.namespace().Conditional {
 			return true
 		}
@@ -162,7 +171,7 @@ const publishedKey = "{g3}/published"
 func (t *tenant) startRenamer(rng *rand.Rand) {
 	p := &respProtocol{t: t, namespace: t.name, rng: rng}
 	drafts := 0
-	t.startClient("renamer", rng, nil, thinkTime{time.Second, 100 * time.Millisecond}, func(at *site) bool {
+	t.startClient("renamer", rng, nil, thinkTime{time.Second, 100 * time.Millisecond, topology.Announced}, func(at *site) bool {
 		if !t.namespace().Conditional || !slices.Contains(t.protocols, byRESP) {
 			return true
 		}
@@ -196,7 +205,7 @@ func listsOf(mover int) (first, second, filled string) {
 func (t *tenant) startMover(rng *rand.Rand, mover int) {
 	p := &respProtocol{t: t, namespace: t.name, rng: rng}
 	from, to, filled := listsOf(mover)
-	t.startClient(fmt.Sprint("mover", mover), rng, nil, thinkTime{500 * time.Millisecond, 2 * time.Millisecond}, func(at *site) bool {
+	t.startClient(fmt.Sprint("mover", mover), rng, nil, thinkTime{500 * time.Millisecond, 2 * time.Millisecond, topology.Closing}, func(at *site) bool {
 		if !t.namespace().HasHeads() {
 			return true
 		}
