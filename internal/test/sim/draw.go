@@ -56,7 +56,7 @@ func entries() []entry {
 		{feature: ReadOnly, percent: 35, operate: (*run).freezeTenant, every: 40 * time.Second},
 		{feature: RingChanges, percent: 100},
 		{feature: ChangesOfN, percent: 35, operate: (*run).changeTenantN, every: 10 * time.Second, unlike: RingChanges},
-		{feature: AutoScaler, percent: 20},
+		{feature: AutoScaler, percent: 20, unlike: ChangesOfN},
 		{feature: Recoveries, percent: 30, operate: (*run).recoverOrchestrators, every: 60 * time.Second},
 		{feature: Reports, percent: 15},
 	}
