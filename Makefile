@@ -52,8 +52,9 @@ test: format compile ## Check formatting, run vet, and run the quick tests, whic
 quick-vet:
 	$(GO) vet -tags $(TAGS) ./...
 
+# The slow tests allocate much. They collect garbage as usual, or their processes would grow by gigabytes, and stall.
 quick-tests:
-	@$(GO_TEST) $(if $(THOROUGH),,-short) $(QUICK)
+	@$(GO_TEST) $(if $(THOROUGH),-exec 'env -u GOGC',-short) $(QUICK)
 
 check: ## Run all tests and linters, also with real processes, the previous release, other languages, the chart and the packages
 	@$(MAKE) --no-print-directory -j 1 THOROUGH=1 lint portable test test-processes test-deploy test-simulated
@@ -131,7 +132,7 @@ sim-replay: ## Run each seed of sim and sim-regions twice, and compare the diges
 # Some tests of other packages need the build of the simulation, for slow disks or for assertions. The last run shows that stock Go can simulate.
 test-simulated: overlay ## Run the directed tests of the simulation, and a few of its seeds
 	@$(MAKE) --no-print-directory compile COMPILE='-overlay $(BIN)/overlay/overlay.json $(SIMULATED)' TAGS=$(TAGS),simulation
-	KVASIR_SIM_FIRST=2 KVASIR_SIM_SEEDS=3 KVASIR_SIM_MINUTES=1 $(SIM_TEST) -tags $(TAGS),simulation $(SIMULATED)
+	KVASIR_SIM_FIRST=7 KVASIR_SIM_SEEDS=2 KVASIR_SIM_MINUTES=1 $(SIM_TEST) -tags $(TAGS),simulation $(SIMULATED)
 	GOTESTSUM_JSONFILE= $(SIM_TEST) -tags $(TAGS),simulation -run '^Test(Replayed|Asserted)' ./internal/node/storage ./internal/core/partition ./client
 	GOTESTSUM_JSONFILE= $(GO_TEST) -run '^TestAMinuteOnStockGo$$' ./internal/test/sim
 

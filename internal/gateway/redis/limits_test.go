@@ -121,8 +121,7 @@ func TestLimitsOfTimeWithinAPartition(t *testing.T) {
 
 // Reads of strings first try a transaction, which is cheaper than a round. Its limits must not apply to them.
 func TestLimitsOfReadsWithinAPartition(t *testing.T) {
-	slow.Test(t)
-	t.Parallel()
+	slow.Test(t) // and not parallel: its allocations would stall the nodes of other tests
 	c := startCluster(t, 1)
 	r, keys, value := c.partitioned(t, "tag")[0], numbered("{p}%d", 101), strings.Repeat("v", 1<<20)
 	r.store(keys[:34], value)
@@ -145,8 +144,7 @@ func TestLimitsOfReadsWithinAPartition(t *testing.T) {
 }
 
 func TestLimitsOfMemoryWithinAPartition(t *testing.T) {
-	slow.Test(t)
-	t.Parallel()
+	slow.Test(t) // and not parallel: its allocations would stall the nodes of other tests
 	const limit = topology.KeyMaxCommandBytes
 	c := startCluster(t, 1)
 	c.set(t, map[string]string{limit: "48MiB", "max_batch_bytes": "1MiB"})
@@ -183,8 +181,7 @@ func TestLimitsOfMemoryWithinAPartition(t *testing.T) {
 
 // A client that sends far more than the node keeps for it, and reads nothing, is disconnected. The limit is the same for all namespaces.
 func TestLimitOfUnreadPipelines(t *testing.T) {
-	slow.Test(t)
-	t.Parallel()
+	slow.Test(t) // and not parallel: its allocations would stall the nodes of other tests
 	const limit = topology.KeyMaxCommandBytes
 	c := startCluster(t, 1)
 	c.set(t, map[string]string{limit: "16MiB"})
@@ -261,8 +258,7 @@ func TestLimitOfArguments(t *testing.T) {
 }
 
 func TestLimitsWithTheLargestValues(t *testing.T) {
-	slow.Test(t)
-	t.Parallel()
+	slow.Test(t) // and not parallel: its allocations would stall the nodes of other tests
 	c := startCluster(t, 1)
 	c.set(t, map[string]string{"max_value_bytes": "16MiB"})
 	kinds, value := c.everyKind(t), strings.Repeat("v", 16<<20)

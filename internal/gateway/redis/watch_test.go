@@ -101,8 +101,7 @@ func TestWatchAcrossPartitions(t *testing.T) {
 
 // Each way to end a transaction must give the memory of its watches back, or the next WATCH would be refused.
 func TestMemoryOfWatches(t *testing.T) {
-	slow.Test(t)
-	t.Parallel()
+	slow.Test(t) // and not parallel: its allocations would stall the nodes of other tests
 	c := startCluster(t, 1)
 	c.set(t, map[string]string{topology.KeyMaxCommandBytes: "24MiB"})
 	r := c.partitioned(t, "none")[0]

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // The model has one key, and writes with the versions 1, 2, 3, which any cluster makes in any order. The numbers of rules are those of
@@ -158,7 +160,7 @@ func TestModel(t *testing.T) {
 		{"pd", "", 2, "received"}, {"pd", "trims", 2, "acknowledged"}, {"pd", "", 2, "repeats"}, {"pd", "stragglers", 2, "settled"},
 		{"pd", "", 2, "caught up"}, {"pd", "trims", 2, "copy"}, {"pd", "", 3, "mesh"}, {"pd", "leaving", 3, "terms"},
 	} {
-		if testing.Short() && m.without == "" && m.size+len(m.writes) > 4 {
+		if !slow.FullSize() && m.without == "" && m.size+len(m.writes) > 4 {
 			continue
 		}
 		violation, states := m.explore()

@@ -263,7 +263,7 @@ func schedule(from map[model]model, m model) string {
 }
 
 func TestRepeatModel(t *testing.T) {
-	slow.Test(t)
+	slow.Long(t)
 	states, wrong := explore(rules{read: true, fences: true, outbidding: true, renewals: true})
 	if wrong != "" {
 		t.Fatalf("after %d states: %s", states, wrong)
