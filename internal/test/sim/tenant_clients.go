@@ -54,7 +54,7 @@ func (t *tenant) write(at *site, by protocolName, key, value string, send func()
 }
 
 // Scribes put, delete and read keys of their own. Half of their steps are for one busy key. Any other key rests for long, so that no
-// later write mends what a copy has missed of it.
+// later write repairs what a copy has missed of it.
 const (
 	scribes      = 3
 	scribeKeys   = 120
