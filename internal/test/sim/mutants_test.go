@@ -249,7 +249,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"redo-not-noted", "a large program runs again when it is repeated", "workspace", "TestLargeProgramModel"},
 	{"stale-name-counts", "a member of a sorted set keeps its score after its range was cut off", "collection", "TestCutRanges"},
 	// These break rules of internal/node/quota/DESIGN.md.
-	{"size-limit-ignored", "a namespace that is full takes more records", "httpkv", "TestLimitsOfANamespace"},
+	{"size-limit-ignored", "a namespace that is full takes more records", "redis", "TestFullNamespace"},
 	// These break rules of internal/control/cutover/DESIGN.md.
 	{"reads-not-held", "reads continue during a hold", "regions", "TestAHoldOutlastsTheOrchestrators"},
 	{"cutover-unsettled", "the replicas of a plain source are not compared", "regions", "TestAWriteOnOneReplicaIsConverted"},
