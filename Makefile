@@ -61,7 +61,8 @@ check: ## Run all tests and linters, also with real processes, the previous rele
 
 release-check: export FULL_SIZE = 1
 release-check: ## Run all tests at their full size, and the long ones, one after the other: hours (needs root and Docker)
-	$(MAKE) -j 1 check check-proto race sim-long sim-replay sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-shipped test-kubernetes test-packages
+	$(MAKE) -j 1 check check-proto race sim-replay sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-redis-suite test-prometheus test-shipped test-kubernetes test-packages
+	$(MAKE) sim-long SEEDS=180
 
 repeat: ## Run the tests that are new or changed since BASE=HEAD, each TIMES=20 times
 	@FULL_SIZE=1 internal/test/repeat.sh $(or $(BASE),HEAD) $(GO_TEST) -count=$(or $(TIMES),20) -timeout 0
@@ -142,8 +143,9 @@ sim-unreached: ## Run sim and sim-regions, and list the branches of the protocol
 	@tail -n +2 $(BIN)/regions.cover >>$(BIN)/sim.cover
 	@$(GO) run ./internal/test/sim/unreached $(BIN)/sim.cover
 
-sim-long: ## Simulate 12 cluster hours under faults
-	@$(MAKE) --no-print-directory sim SEEDS=180
+sim-long: SEEDS = 48
+sim-long: ## Run sim, and then further seeds until each two features have been at work at the same time
+	@KVASIR_SIM_PAIRS=all $(MAKE) --no-print-directory sim SEEDS=$(SEEDS)
 
 sim-regions: overlay ## Simulate a cluster over three regions under faults: SEEDS seeds
 	KVASIR_REGIONS_SEEDS=$(SEEDS) KVASIR_REGIONS_FIRST=$(FIRST) $(SIM_TEST) -tags $(TAGS),simulation $(SIM_FLAGS) -run UnderFaults ./internal/test/regions

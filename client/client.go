@@ -61,7 +61,8 @@ type Client struct {
 
 // view is a topology with the health of its nodes.
 type view struct {
-	topology  *topology.Topology
+	topology *topology.Topology
+	// unhealthy has the nodes that are down or slow. They are asked last.
 	unhealthy map[uint64]bool
 }
 
@@ -252,7 +253,7 @@ func (c *Client) applyUpdate(t *topology.Topology, health map[uint64]*topologyv1
 	serving, down := 0, 0
 	for _, h := range health {
 		bad := h.GetState() == topologyv1.NodeHealth_STATE_UNHEALTHY
-		if bad {
+		if bad || h.GetSlow() {
 			unhealthy[h.GetIncarnation()] = true
 		}
 		if n := t.Node(h.GetIncarnation()); n != nil && n.Role == topology.Data {

@@ -96,7 +96,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 // GetAll returns the values of several keys as they were at one moment, in the order of the keys. Value.Value is nil for a key that
 // has none. The limits are those of Commit. GetAll uses the option Namespace. Only conditional namespaces support it.
 func (c *Client) GetAll(ctx context.Context, keys [][]byte, opts ...CallOption) ([]Value, error) {
-	cc, err := c.config("GetAll", ofReads, opts)
+	cc, err := c.config("GetAll", ofReads|withSnapshot, opts)
 	if err != nil || len(keys) == 0 {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (c *Client) GetAll(ctx context.Context, keys [][]byte, opts ...CallOption) 
 		key: wire[0], namespace: cc.Namespace, retry: true,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{
-				Namespace: cc.Namespace, Keys: wire, Token: token, Epoch: epoch, Raw: cc.Raw, NamespaceId: cc.Pinned,
+				Namespace: cc.Namespace, Keys: wire, Token: token, Epoch: epoch, Raw: cc.Raw, NamespaceId: cc.Pinned, Snapshot: cc.Snapshot,
 			}}}
 		},
 	})

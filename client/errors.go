@@ -44,6 +44,8 @@ var (
 	ErrFeedOff = errors.New("feed is off")
 	// ErrTokenTooOld: the log no longer has all changes that a watch with NoList asks for.
 	ErrTokenTooOld = errors.New("token is too old")
+	// ErrSnapshotGone: the snapshot that a read needs has expired, or its replicas have lost it. A new one may be taken.
+	ErrSnapshotGone = errors.New("snapshot is gone")
 	// ErrNoCluster: no endpoint answered.
 	ErrNoCluster = errors.New("no cluster")
 	// ErrClosed: the client has been closed.
@@ -107,6 +109,8 @@ func publicError(e *kverror.Error, address string, sent bool, too ...error) erro
 			out.is = append(out.is, ErrNotInSync)
 		case kverror.ReasonConditionFailed:
 			out.is = append(out.is, ErrConflict)
+		case kverror.ReasonSnapshotGone:
+			out.is = append(out.is, ErrSnapshotGone)
 		case kverror.ReasonFeedOff:
 			out.is = append(out.is, ErrFeedOff)
 		case kverror.ReasonTokenTooOld:

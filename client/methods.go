@@ -9,7 +9,7 @@ import (
 // refuses one that asks for a result that it does not give: ignored, Share would let DeleteRange delete all keys.
 
 // optionSet is a set of options that only some methods honour.
-type optionSet uint8
+type optionSet uint16
 
 const (
 	withCondition optionSet = 1 << iota // IfAbsent, IfPresent, IfVersion, IfUnchanged
@@ -19,7 +19,8 @@ const (
 	withShare
 	withFrom // From, FromTime
 	withUntil
-	withW // a W above that of the namespace
+	withSnapshot // At
+	withW        // a W above that of the namespace
 )
 
 // What the kinds of methods honour, or can ignore without harm.
@@ -51,6 +52,10 @@ func (c *Client) checkOptions(method string, can optionSet, cc *callConfig) erro
 		return invalid("from", "%s cannot have the options From and FromTime: only Watch reads earlier changes, and ScanPage continues a scan", method)
 	case lacks(withUntil) && !w.Until.IsZero():
 		return invalid("until", "%s cannot have the option Until, which ends a Watch: for a value that expires, use ExpiresAt", method)
+	case lacks(withSnapshot) && cc.Snapshot != 0:
+		return invalid("snapshot", "%s cannot have the option At: only gets, scans and reports read a snapshot", method)
+	case cc.Snapshot != 0 && (cc.NoSnapshot || cc.Replica != "" || cc.MinVersion != nil):
+		return invalid("snapshot", "the option At cannot be combined with NoSnapshot, FromReplica or MinVersion")
 	case lacks(withW) && cc.W != "" && c.aboveW(cc):
 		return invalid("write_quorum", "%s cannot have the option W(%q): it waits for as many replicas as the W of the namespace, and no more", method, cc.W)
 	}

@@ -14,18 +14,23 @@ import (
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
 // Mirror is a copy of a range of keys in memory, which follows their changes. Reading it takes no request, and also works
 // while the cluster cannot be reached: Watermark says how old the copy may be. It is safe for concurrent use.
 //
-// Keys change one by one, so a reader may see a part of a transaction. The values that it returns must not be modified.
+// The mirror of a conditional namespace changes by whole transactions, within a second after they were made. Other mirrors change key by
+// key, within milliseconds. The values that it returns must not be modified.
 type Mirror struct {
 	cancel context.CancelCauseFunc
 	// listed is closed once the first list is complete, and ended once the mirror no longer follows changes.
 	listed, ended chan struct{}
-	mu            struct {
+	// mayTear is set by NoSnapshot. whole says that changes wait in held for the next watermark. Only follow uses these.
+	mayTear, whole bool
+	held           []Change
+	mu             struct {
 		sync.RWMutex
 		records   *mirrorRecords
 		watermark time.Time
@@ -44,19 +49,26 @@ type mirrorListener struct {
 const mirrorAhead = 32
 
 // Mirror copies a range into memory, and keeps the copy up to date until Close. The namespace needs a feed. If that keeps no
-// values, the mirror gets each changed value by itself, unless Range.KeysOnly is set.
+// values, the mirror gets each changed value by itself, unless Range.KeysOnly is set. Such values may show a part of a transaction, so in a
+// conditional namespace this needs NoSnapshot, which makes the mirror change key by key. So does the mirror of a conditional standby.
 //
-// Mirror returns when it has all present records; ctx only limits that. It uses the options Namespace, Share and Interrupted.
+// Mirror returns when it has all present records; ctx only limits that. It uses the options Namespace, Share, Interrupted and NoSnapshot.
 // Range.Limit must be 0. Errors are those of Watch.
 func (c *Client) Mirror(ctx context.Context, keys Range, opts ...CallOption) (*Mirror, error) {
 	cc, err := c.config("Mirror", ofMirrors, opts)
 	if err = cmp.Or(err, checkUnlimited("Mirror", keys)); err != nil {
 		return nil, err
 	}
+	ns := c.view.Load().topology.Namespace(cmp.Or(cc.Namespace, topology.DefaultNamespace))
+	if ns != nil && ns.Conditional {
+		if err := checkMirror(ns, keys, cc.NoSnapshot); err != nil {
+			return nil, err
+		}
+	}
 	keys.Prefix, keys.Start, keys.End = bytes.Clone(keys.Prefix), bytes.Clone(keys.Start), bytes.Clone(keys.End)
 	following := func(to *callConfig) {
 		to.Namespace = cc.Namespace
-		to.Watch = clientopt.Watch{FromStart: true, Share: cc.Watch.Share, Shares: cc.Watch.Shares, Interrupted: cc.Watch.Interrupted}
+		to.Watch = clientopt.Watch{FromStart: true, Share: cc.Watch.Share, Shares: cc.Watch.Shares, Interrupted: cc.Watch.Interrupted, OrdersSnapshots: !cc.NoSnapshot}
 	}
 	var get valueGetter
 	if !keys.KeysOnly {
@@ -70,16 +82,35 @@ func (c *Client) Mirror(ctx context.Context, keys Range, opts ...CallOption) (*M
 			return Record{Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt, Type: kind}, err
 		}
 	}
-	return startMirror(ctx, func(ctx context.Context) iter.Seq2[Change, error] { return c.Watch(ctx, keys, following) }, get)
+	return startMirror(ctx, func(ctx context.Context) iter.Seq2[Change, error] { return c.Watch(ctx, keys, following) }, get, cc.NoSnapshot)
+}
+
+// checkMirror returns an error if the mirror of a conditional namespace would show something else than it was asked for.
+func checkMirror(ns *topology.Namespace, keys Range, mayTear bool) error {
+	getsValues := ns.Feed.KeysOnly && !keys.KeysOnly
+	switch {
+	case ns.HasStandbyView() && getsValues: // its gets may read a snapshot from before the change
+		return invalid("namespace", "the mirror of a standby needs a feed with values: turn them on with kvctl namespace set --feed-values")
+	case mayTear:
+	case ns.HasStandbyView():
+		return invalid("namespace", "a standby changes key by key, so its mirror cannot show whole transactions: mirror the primary, or pass NoSnapshot")
+	case getsValues:
+		return errFeedWithoutValues()
+	}
+	return nil
+}
+
+func errFeedWithoutValues() error {
+	return invalid("namespace", "the feed of the namespace keeps no values, so a mirror cannot show whole transactions: turn the values on with kvctl namespace set --feed-values, or pass NoSnapshot")
 }
 
 type valueGetter func(ctx context.Context, key []byte) (Record, error)
 
 // startMirror starts two goroutines: one reads the watch, and the other applies what it read. Between them is a queue of
 // mirrorAhead changes; when that is full, the watch waits. get is nil if values are not wanted.
-func startMirror(ctx context.Context, watch func(context.Context) iter.Seq2[Change, error], get valueGetter) (*Mirror, error) {
+func startMirror(ctx context.Context, watch func(context.Context) iter.Seq2[Change, error], get valueGetter, mayTear bool) (*Mirror, error) {
 	run, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	m := &Mirror{cancel: cancel, listed: make(chan struct{}), ended: make(chan struct{})}
+	m := &Mirror{cancel: cancel, listed: make(chan struct{}), ended: make(chan struct{}), mayTear: mayTear}
 	m.mu.listeners = map[*mirrorListener]struct{}{}
 	queue := make(chan queuedChange, mirrorAhead)
 	go func() {
@@ -175,6 +206,9 @@ func (m *Mirror) follow(run context.Context, queue <-chan queuedChange) {
 			}
 			if next.completed != nil {
 				got := <-next.completed
+				if m.whole {
+					got.err = errFeedWithoutValues()
+				}
 				if next.Change = got.Change; got.err != nil {
 					m.cancel(got.err)
 					failed = true // a later watermark would cover the change that is missing
@@ -195,6 +229,11 @@ func (m *Mirror) apply(c Change, list *mirrorRecords) *mirrorRecords {
 	case list != nil && c.Kind != Listed:
 		list.apply(c)
 		return list
+	case list != nil:
+		m.whole, m.held = c.IsSnapshot && !m.mayTear && !mutant.On("mirror-tears"), nil
+	case m.whole && c.Kind != Watermark:
+		m.held = append(m.held, c)
+		return nil
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -215,7 +254,12 @@ func (m *Mirror) apply(c Change, list *mirrorRecords) *mirrorRecords {
 	case c.Kind == Watermark && c.Timestamp == 0 && c.Stalled != "":
 		m.mu.watermark = time.Time{}
 	case c.Kind == Watermark:
-		m.mu.watermark = c.Time
+		for _, held := range m.held {
+			if former.apply(held) {
+				m.notify(string(held.Key))
+			}
+		}
+		m.held, m.mu.watermark = nil, c.Time
 		former.forgetDeletions(c.Timestamp)
 	case former.apply(c):
 		m.notify(string(c.Key))
@@ -268,8 +312,8 @@ func (m *Mirror) Len() int {
 	return len(m.mu.records.present) - m.mu.records.expiring.due(time.Now(), 0)
 }
 
-// Watermark returns the time up to which the mirror has every acknowledged write, or a later one of its key. It is about 5 s
-// ago while all is well, although changes arrive within milliseconds. It is zero for a moment after the first list,
+// Watermark returns the time up to which the mirror has every acknowledged write, or a later one of its key. It is less than a
+// second ago while all is well. It is zero for a moment after the first list,
 // and for as long as the records are only those of the reachable replicas, as when the mirror began while a region was cut off.
 func (m *Mirror) Watermark() time.Time {
 	m.mu.RLock()

@@ -62,7 +62,7 @@ func withMirror(t *testing.T, get valueGetter, list []Change, test func(*testing
 		s.send(slices.Concat([]Change{{Kind: Listing}}, list, []Change{{Kind: Listed}})...)
 		ctx, cancel := context.WithCancel(t.Context())
 		var err error
-		if s.Mirror, err = startMirror(ctx, s.watch, get); err != nil {
+		if s.Mirror, err = startMirror(ctx, s.watch, get, false); err != nil {
 			t.Fatal(err)
 		}
 		cancel() // it only limits the first list
@@ -215,12 +215,26 @@ func TestMirrorEnds(t *testing.T) {
 		s.send(Change{Kind: Listing}, storedAt("a", "1", 1))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := startMirror(ctx, s.watch, nil); err != context.DeadlineExceeded {
+		if _, err := startMirror(ctx, s.watch, nil, false); err != context.DeadlineExceeded {
 			t.Errorf("half a list: %v", err)
 		}
 		s.fail <- ErrFeedOff
-		if _, err := startMirror(t.Context(), s.watch, nil); err != ErrFeedOff {
+		if _, err := startMirror(t.Context(), s.watch, nil, false); err != ErrFeedOff {
 			t.Errorf("no list: %v", err)
 		}
+	})
+}
+
+func TestMirrorOfASnapshotChangesAtWatermarks(t *testing.T) {
+	withMirror(t, nil, nil, func(t *testing.T, s *scriptedMirror) {
+		s.send(Change{Kind: Listing}, storedAt("ann", "10", 1), storedAt("bob", "0", 1), Change{Kind: Listed, IsSnapshot: true})
+		s.want("ann=10 bob=0", "ann bob")
+		s.send(storedAt("ann", "7", 2))
+		s.want("ann=10 bob=0", "")
+		s.send(storedAt("bob", "3", 2), watermarkAt(2), deletedAt("ann", 3))
+		s.want("ann=7 bob=3", "ann bob")
+		// The namespace was converted to a plain one.
+		s.send(Change{Kind: Listing}, storedAt("ann", "7", 2), Change{Kind: Listed}, storedAt("eve", "1", 4))
+		s.want("ann=7 eve=1", "bob eve")
 	})
 }

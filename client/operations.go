@@ -6,11 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -132,7 +130,7 @@ func (c *Client) SetTTL(ctx context.Context, key []byte, ttl time.Duration, opts
 // Get returns the value of a key. The error is ErrNotFound if the key has no value; Value.Receipt is then still
 // filled in. Get uses the options R, Repair, MinVersion, FromReplica, Namespace and Traced.
 func (c *Client) Get(ctx context.Context, key []byte, opts ...CallOption) (Value, error) {
-	cc, err := c.config("Get", ofReads|withReplica, opts)
+	cc, err := c.config("Get", ofReads|withReplica|withSnapshot, opts)
 	if err != nil {
 		return Value{}, err
 	}
@@ -154,7 +152,7 @@ func getMessage(cc *callConfig, key []byte, epoch, token uint64) *kvv1.SessionCa
 		get  kvv1.GetRequest
 	}{get: kvv1.GetRequest{
 		Namespace: cc.Namespace, Key: key, ReadQuorum: cc.R, ReadRepair: cc.Repair,
-		MinVersion: cc.MinVersion, Token: token, Epoch: epoch, Trace: cc.Trace, Replica: cc.Replica, Raw: cc.Raw,
+		MinVersion: cc.MinVersion, Token: token, Epoch: epoch, Trace: cc.Trace, Replica: cc.Replica, Raw: cc.Raw, Snapshot: cc.Snapshot,
 	}}
 	m.op.Get, m.call.Request = &m.get, &m.op
 	return &m.call
@@ -259,91 +257,6 @@ func (c *Client) Restore(ctx context.Context, records []Record, opts ...CallOpti
 		},
 	})
 	return err
-}
-
-// Scan returns the records of a range in the order of their keys. Each record is as new as one that Get returns
-// during the scan, but the records are no snapshot of one moment. Only a page within a partition of a conditional
-// namespace is: see ScanPage. The deadline of ctx is for the whole scan. Scan uses the options R, Repair, Reverse and Namespace.
-//
-//	for rec, err := range c.Scan(ctx, client.Range{Prefix: []byte("user/")}) {
-//		if err != nil {
-//			return err
-//		}
-//		fmt.Printf("%s = %s\n", rec.Key, rec.Value)
-//	}
-func (c *Client) Scan(ctx context.Context, r Range, opts ...CallOption) iter.Seq2[Record, error] {
-	return func(yield func(Record, error) bool) {
-		var reading sync.WaitGroup
-		defer reading.Wait()
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		var next struct {
-			records []Record
-			token   []byte
-			err     error
-		}
-		read := func() { next.records, next.token, next.err = c.scanPage(ctx, r, next.token, true, opts) }
-		read()
-		for first := true; next.err == nil; first = false {
-			records, last := next.records, len(next.token) == 0
-			// A caller that has used a whole page will probably use the next one, too. So that is read meanwhile.
-			if !first && !last {
-				reading.Go(read)
-			}
-			for _, rec := range records {
-				if !yield(rec, nil) {
-					return
-				}
-			}
-			if last {
-				return
-			}
-			if reading.Wait(); first {
-				read()
-			}
-		}
-		yield(Record{}, next.err)
-	}
-}
-
-// ScanPage returns one page of a range, and a token that is empty after the last page. Pass the token as resume, with
-// the same range and options, to get the next page. A token can be stored and used later. ScanPage uses the
-// options of Scan.
-func (c *Client) ScanPage(ctx context.Context, r Range, resume []byte, opts ...CallOption) (records []Record, token []byte, err error) {
-	return c.scanPage(ctx, r, resume, false, opts)
-}
-
-// scanPage is ScanPage. Only a page that is not large is sure to fit into a batch.
-func (c *Client) scanPage(ctx context.Context, r Range, resume []byte, large bool, opts []CallOption) (records []Record, token []byte, err error) {
-	cc, err := c.config("a scan", ofRanges|withReverse, opts)
-	if err != nil {
-		return nil, nil, err
-	}
-	if r.Limit < 0 {
-		return nil, nil, fmt.Errorf("%w: limit is %d: want 0 (all) or more", ErrInvalidArgument, r.Limit)
-	}
-	a, err := c.do(ctx, request{
-		key: c.partitionOf(cc.Namespace, r), namespace: cc.Namespace, retry: true,
-		make: func(epoch, clientToken uint64) *kvv1.SessionCall {
-			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
-				Namespace: cc.Namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), ResumeToken: resume, Fallback: cc.Fallback,
-				KeysOnly: r.KeysOnly, ReadQuorum: cc.R, ReadRepair: cc.Repair, Token: clientToken, Epoch: epoch, LargePages: large,
-				Reverse: cc.Reverse, Raw: cc.Raw, Labels: true, ByVnodes: cc.ByVnodes,
-			}}}
-		},
-	})
-	if err != nil {
-		return nil, nil, err
-	}
-	s := a.reply.GetScan()
-	records = make([]Record, 0, len(s.GetRecords()))
-	for _, rec := range s.GetRecords() {
-		records = append(records, Record{
-			Key: rec.GetKey(), Value: rec.GetValue(), Version: versionFromProto(rec.GetVersion()), ExpiresAt: expiry(rec.GetExpiresAtMs()),
-			Type: collectionType(rec.GetType()),
-		})
-	}
-	return records, s.GetResumeToken(), nil
 }
 
 // Trace returns the timeline of a call with the option Traced. It first waits, for at most 5 s, until the replicas that

@@ -11,7 +11,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -33,10 +32,9 @@ func (c *Client) doOnOwnNode(ctx context.Context, req request) (answered, error)
 // value in this process, and nothing else bounds those at the client's end.
 const maxOverflowGets = 4
 
-// direct reports whether a request reaches the node at an address without a link. A large one takes a link, which bounds how many
-// are under way.
+// direct reports whether a request reaches the node at an address without a link.
 func (c *Client) direct(req *request, address string) bool {
-	return c.cfg.Own.Serve != nil && address == c.cfg.Own.Address && req.class != unmeasured && req.only == "" && req.bytes <= rpc.LargeBytes
+	return c.cfg.Own.Serve != nil && address == c.cfg.Own.Address && req.class != unmeasured && req.only == ""
 }
 
 // prefersOwn reports whether the own node is asked first, and without a link.
@@ -87,11 +85,8 @@ func (c *Client) reportTimes(to *slowlog.Collector, address string, took time.Du
 // ownNodeTimeout is how long getEach waits. Other nodes may still be asked afterwards.
 const ownNodeTimeout = time.Second
 
-// ownBytes is after how many bytes of values getEach drops further ones. Nobody knows their sizes before they are read.
-const ownBytes = 4 << 20
-
 // getEach implements clientopt.Reader.GetEach.
-func (c *Client) getEach(ctx context.Context, namespace string, keys [][]byte, got func(i int, v Value, err error)) {
+func (c *Client) getEach(ctx context.Context, namespace string, keys [][]byte, keep func(bytes int) bool, got func(i int, v Value, err error)) {
 	v := c.view.Load()
 	if len(keys) == 0 || !c.prefersOwn(v, &request{class: aGet}) {
 		return
@@ -100,10 +95,10 @@ func (c *Client) getEach(ctx context.Context, namespace string, keys [][]byte, g
 	ctx, cancel := context.WithTimeout(ctx, ownNodeTimeout)
 	defer cancel()
 	replies, all := make([]atomic.Pointer[kvv1.SessionReply], len(keys)), make(chan struct{})
-	var answers, size atomic.Int64
+	var answers atomic.Int64
 	for i, key := range keys {
 		c.cfg.Own.Serve(ctx, getMessage(cc, bytes.Clone(key), v.topology.Epoch, c.lastTimestamp.Load()), func(r *kvv1.SessionReply) {
-			if n := int64(len(r.GetGet().GetValue())); size.Add(n)-n < ownBytes {
+			if keep(len(r.GetGet().GetValue())) {
 				replies[i].Store(r)
 			}
 			if answers.Add(1) == int64(len(replies)) {

@@ -37,8 +37,8 @@ func TestOwnNode(t *testing.T) {
 		if v, err := c.Get(t.Context(), []byte("a")); err != nil || string(v.Value) != "v" || asked != 4 {
 			t.Errorf("get: %q, %v, and the own node was asked %d times, want 4", v.Value, err, asked)
 		}
-		if _, err := c.Put(t.Context(), []byte("large"), make([]byte, rpc.LargeBytes+1)); err != nil || asked != 4 {
-			t.Errorf("a large put: %v, and the own node was asked %d times, want 4", err, asked)
+		if _, err := c.Put(t.Context(), []byte("large"), make([]byte, rpc.LargeBytes+1)); err != nil || asked != 5 {
+			t.Errorf("a large put: %v, and the own node was asked %d times, want 5", err, asked)
 		}
 	})
 }
@@ -83,7 +83,7 @@ func TestGetEach(t *testing.T) {
 		c := w.Client(clientopt.OwnNode(own, &reader))
 		defer c.Close()
 		var got []string
-		reader.GetEach(t.Context(), "default", bytes.Fields([]byte("late a failed absent b")), func(i int, v client.Value, err error) {
+		reader.GetEach(t.Context(), "default", bytes.Fields([]byte("late a failed absent b")), func(int) bool { return true }, func(i int, v client.Value, err error) {
 			got = append(got, fmt.Sprint(i, " ", string(v.Value), " ", errors.Is(err, client.ErrNotFound)))
 		})
 		if want := []string{"1 a false", "3 absent true", "4 b false"}; !slices.Equal(got, want) {

@@ -29,7 +29,7 @@ type RedisCall struct {
 // Redis runs commands of Redis at one moment, as between MULTI and EXEC, and returns the array of their replies in RESP2. It is how tools
 // reach collections without the port for Redis. The namespace must be conditional, and have a partition rule. Redis uses the option Namespace.
 func (c *Client) Redis(ctx context.Context, call RedisCall, opts ...CallOption) (reply []byte, _ error) {
-	cc, err := c.config("Redis", ofKeys, opts)
+	cc, err := c.config("Redis", ofKeys|withSnapshot, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func (c *Client) Redis(ctx context.Context, call RedisCall, opts ...CallOption) 
 	a, err := c.do(ctx, request{
 		key: key, namespace: cc.Namespace, retry: !call.Writes, writes: call.Writes, bytes: size, program: true,
 		make: func(epoch, _ uint64) *kvv1.SessionCall {
-			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Redis{Redis: &kvv1.RedisRequest{Namespace: cc.Namespace, Key: key, Commands: commands, Writes: call.Writes, Epoch: epoch}}}
+			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Redis{Redis: &kvv1.RedisRequest{Namespace: cc.Namespace, Key: key, Commands: commands, Writes: call.Writes, Epoch: epoch, Snapshot: cc.Snapshot}}}
 		},
 	})
 	return a.reply.GetRedis().GetReply(), err

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/kvasirdb/kvasir/internal/core/report"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -24,16 +25,18 @@ import (
 // Report selects the records of a namespace that a report is about. Reports read the copies on reporting nodes, never
 // those that serve other requests.
 //
-// Each node answers from one snapshot, which contains every write that was acknowledged before the report began. The
-// snapshots of several nodes are not from the same moment. So of two writes that were under way when the report began,
-// the report may contain the later one without the earlier one.
+// A report contains every write that was acknowledged before it began. That of a conditional namespace reads a snapshot: one
+// state, with whole transactions. That of a plain namespace may contain the later of two concurrent writes without the earlier one.
 type Report struct {
 	// Prefix, Start and End select keys like those of Range.
 	Prefix, Start, End []byte
 	// Where holds conditions, such as "balance >= 100" or "exists(address.city)", which must all be true. A condition has
 	// a field, one of == != < <= > >= ~ (contains) ^= (begins with), and a literal, in quotes if it contains spaces.
-	// Fields are @key, @value, @size, @written and @expires, or paths into JSON values in the syntax of gjson.
+	// Fields are @key, @value, @size, @written and @expires, or paths into JSON values in the syntax of gjson. hour(FIELD), day(FIELD),
+	// month(FIELD) and year(FIELD) are the periods of a time. Conditions combine, as in "country in (NO, SE) or not (total < 100 and paid == true)".
 	Where []string
+	// TimeZone is that of periods, and of times that name none: a name such as "Europe/Berlin", or a difference such as "+02:00". The default is UTC.
+	TimeZone string
 	// MaxStaleness allows copies that are not in sync to answer, if they contain every write that was acknowledged this
 	// long before the report began. With 0 only copies in sync answer. Copies that are being filled for the first time
 	// never answer.
@@ -46,10 +49,13 @@ type Report struct {
 type ReportStats struct {
 	// Nodes is how many nodes answer the report.
 	Nodes int
-	// InSync: the report contains every write that was acknowledged before it began. Otherwise it contains every write that
-	// was acknowledged Staleness before that.
+	// InSync: the report is exact. It contains every write that was acknowledged before it began, and only whole transactions.
+	// Otherwise it contains every write that was acknowledged Staleness before that.
 	InSync    bool
 	Staleness time.Duration
+	// Snapshot is the one that the report reads, which further reads can name with At. Without one, the report may contain parts of
+	// transactions.
+	Snapshot Snapshot
 	// Records and Bytes are what was scanned so far.
 	Records, Bytes uint64
 	// Skipped is how many values were left out of measures because they had the wrong type.
@@ -65,7 +71,7 @@ type RowOptions struct {
 
 // ReportRows returns the records of a report in the order of their keys. Only ctx limits its time, but it fails when a
 // node sends nothing for the timeout of the client. Before it begins, it waits while copies are coming into sync. It uses
-// the option Namespace.
+// the options At, NoSnapshot and Namespace.
 //
 // Errors match ErrNotInSync, ErrNamespaceNotFound, ErrInvalidArgument, ErrUnavailable, ErrOverloaded, ErrTimeout,
 // context.Canceled or ErrClosed. After an error, the records before it are only a part of the report.
@@ -172,7 +178,7 @@ func (c *Client) ReportGroups(ctx context.Context, r Report, groupBy, measures [
 		a.Measures = append(a.Measures, m)
 	}
 	q.What = &kvv1.ReportQuery_Aggregate{Aggregate: a}
-	compiled, err := report.Compile(q)
+	compiled, err := report.Compile(q, time.UTC) // it only merges groups, whose periods the nodes have named
 	if err != nil {
 		return nil, ReportStats{}, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 	}
@@ -205,7 +211,7 @@ func (r *Report) query() (*kvv1.ReportQuery, error) {
 	if r.MaxStaleness < 0 { // nodes would read it as a very long time
 		return nil, invalid("max_staleness_ms", "MaxStaleness is %s: want 0 or more", r.MaxStaleness)
 	}
-	q := &kvv1.ReportQuery{Prefix: r.Prefix, Start: r.Start, End: r.End}
+	q := &kvv1.ReportQuery{Prefix: r.Prefix, Start: r.Start, End: r.End, TimeZone: r.TimeZone}
 	for _, text := range r.Where {
 		w, err := report.ParseCondition(text)
 		if err != nil {
@@ -242,13 +248,13 @@ type reportPart struct {
 // or wait for a lease; then startReport asks again until the client's retry window closes. The window restarts while
 // copies come closer to being in sync: on a busy machine that takes long even for a small namespace.
 func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery, opts []CallOption) (*reportRun, error) {
-	cc, err := c.config("a report", ofRanges, opts)
+	cc, err := c.config("a report", ofRanges|withSnapshot, opts)
 	if err != nil {
 		return nil, err
 	}
 	began, pause, furthest := time.Now(), minBackoff, 0
 	for {
-		run, at, err := c.tryReport(ctx, r, q, cc.Namespace)
+		run, at, err := c.tryReport(ctx, r, q, cc)
 		if err == nil {
 			return run, nil
 		}
@@ -303,8 +309,8 @@ func isRetryableReport(e *kverror.Error) bool {
 }
 
 // tryReport asks the nodes once. at is the address that an error came from.
-func (c *Client) tryReport(ctx context.Context, r Report, q *kvv1.ReportQuery, namespace string) (_ *reportRun, at string, _ error) {
-	parts, epoch, err := c.reportParts(namespace, r.MaxStaleness > 0)
+func (c *Client) tryReport(ctx context.Context, r Report, q *kvv1.ReportQuery, cc *callConfig) (_ *reportRun, at string, _ error) {
+	parts, epoch, err := c.reportParts(cc.Namespace, r.MaxStaleness > 0 || cc.Snapshot != 0)
 	if err != nil {
 		return nil, "", err
 	}
@@ -316,28 +322,48 @@ func (c *Client) tryReport(ctx context.Context, r Report, q *kvv1.ReportQuery, n
 		forget()
 		cancel()
 	}
+	request := &kvv1.ReportRequest{
+		Namespace: cc.Namespace, Query: q, Epoch: epoch, MaxStalenessMs: uint64(r.MaxStaleness.Milliseconds()), Snapshot: cc.Snapshot, NoSnapshot: cc.NoSnapshot,
+	}
+	// The first node takes the snapshot that the others read.
+	at, err = run.begin(parts[:1], request)
+	if err == nil {
+		request.Snapshot, request.NoSnapshot = uint64(run.stats.Snapshot), run.stats.Snapshot == 0
+		at, err = run.begin(parts[1:], request)
+	}
+	if err == nil {
+		return run, "", nil
+	}
+	run.close()
+	if e := kverror.AsError(err); e.Reason == kverror.ReasonSnapshotGone && cc.Snapshot == 0 { // another one may include this node
+		err = kverror.Errorf(codes.Unavailable, kverror.ReasonNoSnapshot, "%s", e.Message)
+	}
+	return nil, at, err
+}
+
+// begin asks the nodes of some parts, and returns when they have said what they read. at is the address that an error came from.
+func (run *reportRun) begin(parts []*reportPart, request *kvv1.ReportRequest) (at string, err error) {
 	for _, p := range parts {
-		if p.conn, err = c.router.Transport().NewConn(p.node.Address); err == nil {
-			p.stream, err = kvv1.NewReportServiceClient(p.conn).Report(run.ctx, &kvv1.ReportRequest{
-				Namespace: namespace, Query: q, Vnodes: p.vnodes, Epoch: epoch, MaxStalenessMs: uint64(r.MaxStaleness.Milliseconds()),
-			})
+		request.Vnodes = p.vnodes
+		if p.conn, err = run.client.router.Transport().NewConn(p.node.Address); err == nil {
+			p.stream, err = kvv1.NewReportServiceClient(p.conn).Report(run.ctx, proto.CloneOf(request))
 		}
 		if err != nil {
-			run.close()
-			return nil, p.node.Address, err
+			return p.node.Address, err
 		}
 	}
 	for _, p := range parts {
 		resp, err := run.recv(p)
 		if err != nil {
-			run.close()
-			return nil, p.node.Address, err
+			return p.node.Address, err
 		}
 		s := resp.GetSnapshot()
 		run.stats.InSync = run.stats.InSync && s.GetInSync()
 		run.stats.Staleness = max(run.stats.Staleness, time.Duration(s.GetStalenessMs())*time.Millisecond)
+		run.stats.Snapshot = Snapshot(s.GetTimestamp())
 	}
-	return run, "", nil
+	run.reportProgress()
+	return "", nil
 }
 
 // reportParts chooses a copy of each vnode, if possible on a healthy node. It prefers copies in sync; with stale it also

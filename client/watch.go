@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -72,6 +73,9 @@ type Change struct {
 	Token []byte
 	// Stalled says why a watermark does not advance or a list is incomplete, for people. It is mostly empty.
 	Stalled string
+	// IsSnapshot is set with Listed in a conditional namespace. The list is then one state, with whole transactions. With InOrder, so
+	// are the list and the changes up to each watermark.
+	IsSnapshot bool
 	// Now is when the node sent a watermark, by the clock of Timestamp. A watermark may be any time behind that.
 	Now uint64
 }
@@ -86,11 +90,17 @@ func FromTime(t time.Time) CallOption { return func(c *callConfig) { c.Watch.Fro
 // FromStart makes a watch begin with a list of all present records.
 func FromStart() CallOption { return func(c *callConfig) { c.Watch.FromStart = true } }
 
-// Until makes a watch end with the watermark of a time. Changes then come as with InOrder.
+// Until makes a watch end with the watermark of a time. Changes then come as with InOrder. A list has the records as they were at that
+// time. If keys have changed since and the log does not show their earlier records, the watch fails with ErrTokenTooOld.
 func Until(t time.Time) CallOption { return func(c *callConfig) { c.Watch.Until = t } }
 
+// UntilNow is Until for the present. If the watch lists the records, it ends with the time of that list, which needs no earlier records.
+func UntilNow() CallOption {
+	return func(c *callConfig) { c.Watch.Until, c.Watch.UntilNow = time.Now(), true }
+}
+
 // InOrder makes a watch deliver every write, overwritten ones included, in the order of their times over all keys. Each comes
-// about 5 s after it was made.
+// within a second, or up to 5 s after it was made while replicas are slow.
 func InOrder() CallOption { return func(c *callConfig) { c.Watch.InOrder = true } }
 
 // NoList makes a watch fail with ErrTokenTooOld where the log lacks changes. Otherwise it lists all present records then.
@@ -120,7 +130,7 @@ const watchIdleTimeout = 10 * time.Second
 // It continues by itself when nodes fail or keys move. If the log no longer has the changes that it needs, it lists all
 // present records. Changes may come again after a list or a token, so skip a change if you have a greater version of its key.
 //
-// It uses the options Namespace, From, FromTime, FromStart, Until, InOrder, NoList, Share and Interrupted. Range.Limit
+// It uses the options Namespace, From, FromTime, FromStart, Until, UntilNow, InOrder, NoList, Share and Interrupted. Range.Limit
 // must be 0. It ends without an error only with Until, once a watermark has reached that time. Errors match ErrFeedOff,
 // ErrTokenTooOld, ErrNamespaceNotFound, ErrInvalidArgument, ErrNotAllowed, ErrClosed or the error of ctx.
 func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter.Seq2[Change, error] {
@@ -142,6 +152,9 @@ func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter
 // errWatchEnded: the caller has left its loop, or the watch has reached its end.
 var errWatchEnded = errors.New("the watch has ended")
 
+// errOrderChanged: the watch continues with another request.
+var errOrderChanged = errors.New("the watch needs its changes in another order")
+
 // watch is a watch under way, over one stream after the other.
 type watch struct {
 	clientopt.Watch
@@ -156,6 +169,8 @@ type watch struct {
 	torn      bool
 	// newest is the latest time of a change that was delivered.
 	newest uint64
+	// snapshotAt is the time of the last list, if that was a snapshot.
+	snapshotAt uint64
 	// delivered has the last change of each key that was delivered above the watermark. The next stream sends these again.
 	delivered map[string]deliveredChange
 }
@@ -183,6 +198,8 @@ func (w *watch) run(ctx context.Context) error {
 		switch {
 		case err == errWatchEnded:
 			return err
+		case err == errOrderChanged:
+			continue
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case c.run.Err() != nil:
@@ -231,7 +248,7 @@ func (w *watch) request() *kvv1.WatchRequest {
 		r.FromStart = w.FromStart
 	}
 	if !w.Until.IsZero() {
-		r.UntilMs = uint64(max(1, w.Until.UnixMilli()))
+		r.UntilMs, r.UntilNow = uint64(max(1, w.Until.UnixMilli())), w.UntilNow
 	}
 	return r
 }
@@ -266,8 +283,10 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 		if heard = true; !w.deliver(resp) {
 			return true, errWatchEnded
 		}
-		// While the cluster's time is ahead of the clocks, two of their milliseconds can be the same time.
-		whole = resp.GetPeeked() || request.UntilMs != 0 && resp.GetWatermark() != nil && resp.GetWatermark().GetTimeMs()+1 >= request.UntilMs
+		if w.InOrder != request.InOrder {
+			return true, errOrderChanged
+		}
+		whole = resp.GetPeeked() || w.isEnd(resp.GetWatermark())
 		silent.Reset(watchIdleTimeout)
 	}
 	switch {
@@ -279,6 +298,12 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 		return heard, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "%s has sent nothing for %s", address, watchIdleTimeout)
 	}
 	return heard, err
+}
+
+// isEnd reports whether a watermark, which may be nil, has reached the end of the watch.
+func (w *watch) isEnd(watermark *kvv1.Watermark) bool {
+	// While the cluster's time is ahead of the clocks, two of their milliseconds can be the same time.
+	return !w.Until.IsZero() && watermark != nil && int64(watermark.GetTimeMs())+1 >= w.Until.UnixMilli()
 }
 
 // holdBack puts the held changes in front of those of a response, and takes out a last transaction that may continue in the next one. If
@@ -325,7 +350,8 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 		}
 	}
 	if resp.GetListed() {
-		if w.listing = false; !w.yield(Change{Kind: Listed, Stalled: resp.GetWatermark().GetStalled()}, nil) {
+		w.endList(resp)
+		if !w.yield(Change{Kind: Listed, Stalled: resp.GetWatermark().GetStalled(), IsSnapshot: resp.GetSnapshot()}, nil) {
 			return false
 		}
 	}
@@ -337,9 +363,9 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 		maps.DeleteFunc(w.delivered, func(_ string, d deliveredChange) bool { return d.timestamp <= watermark.GetTimestamp() })
 	}
 	w.Token = bytes.Clone(watermark.GetToken())
-	// The last stream may have got further than this one. A caller that takes its copy for one moment at each watermark must get the
-	// rest first.
-	if w.ordered() && watermark.GetTimestamp() < w.newest {
+	// The list or the last stream may have got further than this watermark. A caller that takes its copy for one moment at each
+	// watermark must get the rest first.
+	if w.ordered() && watermark.GetTimestamp() < max(w.newest, w.snapshotAt) {
 		return true
 	}
 	w.torn = false
@@ -347,6 +373,19 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 		Kind: Watermark, Token: bytes.Clone(w.Token), Timestamp: watermark.GetTimestamp(), Time: time.UnixMilli(int64(watermark.GetTimeMs())), Stalled: watermark.GetStalled(),
 		Now: watermark.GetNow(),
 	}, nil)
+}
+
+func (w *watch) endList(resp *kvv1.WatchResponse) {
+	w.listing, w.snapshotAt = false, 0
+	if resp.GetSnapshot() && !mutant.On("watermark-before-snapshot") {
+		w.snapshotAt = resp.GetListedAt()
+	}
+	if listed := time.UnixMilli(int64(resp.GetListedMs())); w.UntilNow && listed.After(w.Until) {
+		w.Until = listed
+	}
+	if w.OrdersSnapshots {
+		w.InOrder = resp.GetSnapshot()
+	}
 }
 
 func (w *watch) ordered() bool { return w.InOrder || !w.Until.IsZero() }

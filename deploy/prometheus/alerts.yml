@@ -293,6 +293,13 @@ groups:
         annotations:
           summary: "The disk of node {{ $labels.name }} has {{ $value | humanizePercentage }} left."
           description: "At 5%, or 1 GiB if that is less, the node refuses writes. Add nodes, or enlarge the file system."
+      - alert: KvasirNodeLossWouldNotFit
+        expr: max by (cluster) (kvasir_ring_node_loss_does_not_fit) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "If a node fails, the other nodes will not have the disk space for its replicas."
+          description: "The cluster would then serve with fewer replicas until you add a node. `kvctl health` names the node. Add a node or a spare now, or enlarge the file systems."
       - alert: KvasirCorruptionFound
         # The second part covers a process that found damage before it was first scraped.
         expr: increase(kvasir_scrub_corruptions_total[6h]) > 0 or (kvasir_scrub_corruptions_total > 0 unless kvasir_scrub_corruptions_total offset 6h)
@@ -307,6 +314,25 @@ groups:
         annotations:
           summary: "Node {{ $labels.name }} has not restored {{ $value }} ranges of records that were damaged on its disk."
           description: "These records have one replica less. The node restores them from its peers, which must all be up: see `kvctl node ls`. Otherwise start a new node, then run `kvctl node replace {{ $labels.name }} NEW`."
+      # These three have no "for": a process reports slowness only after 10 s of it.
+      - alert: KvasirSlowDisk
+        expr: kvasir_node_slow_disk_seconds > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.name }} has a slow disk: a sync takes {{ $value | humanizeDuration }}."
+          description: "Check whether its volume is throttled, shared or failing. If it is the only slow node, clients avoid it, and it is replaced after replace_after where a spare or the other nodes can take its data."
+      - alert: KvasirSlowNetwork
+        expr: kvasir_node_slow_network_seconds > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.name }} has a slow network: a round trip to most other nodes takes {{ $value | humanizeDuration }}."
+          description: "Check its machine for packet loss and for a saturated link. Clients avoid the node, and it is replaced after replace_after where a spare or the other nodes can take its data."
+      - alert: KvasirOrchestratorSlowDisk
+        expr: kvasir_orchestrator_slow_disk_seconds > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Orchestrator {{ $labels.name }} has a slow disk: a sync takes {{ $value | humanizeDuration }}."
+          description: "Check whether its volume is throttled, shared or failing. Another orchestrator leads if a majority has quick disks. Otherwise changes of the cluster are slow."
       - alert: KvasirWritesStall
         expr: rate(kvasir_storage_stalled_seconds_total[5m]) > 0.1
         for: 10m

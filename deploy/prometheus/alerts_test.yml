@@ -342,6 +342,19 @@ tests:
           - {labels: '{alertname="KvasirDiskFullInDays", cluster="c", name="days"}', value: 1}
           - {labels: '{alertname="KvasirDiskNearlyFull", cluster="c", name="low"}', value: 1}
 
+  - name: no disk space for a replacement
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'kvasir_ring_node_loss_does_not_fit{cluster="tight"}', values: '1x60'}
+      - {series: 'kvasir_ring_node_loss_does_not_fit{cluster="briefly"}', values: '0x50 1x10'}
+      - {series: 'kvasir_ring_node_loss_does_not_fit{cluster="roomy"}', values: '0x60'}
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="KvasirNodeLossWouldNotFit", cluster="tight"}', value: 1}
+
   - name: damage and stalls
     interval: 1m
     input_series:
@@ -364,6 +377,24 @@ tests:
           - {labels: '{alertname="KvasirQuarantineStays", cluster="c", name="bad"}', value: 1}
           - {labels: '{alertname="KvasirWritesStall", cluster="c", name="bad"}', value: 1}
           - {labels: '{alertname="KvasirCompactionBehind", cluster="c", name="bad"}', value: 1}
+
+  - name: slow disks and networks
+    interval: 1m
+    input_series:
+      - *leader
+      - {series: 'kvasir_node_slow_disk_seconds{cluster="c", name="disk"}', values: '0x9 0.2x10'}
+      - {series: 'kvasir_node_slow_disk_seconds{cluster="c", name="recovered"}', values: '2x8 0x10'}
+      - {series: 'kvasir_node_slow_network_seconds{cluster="c", name="disk"}', values: '0x20'}
+      - {series: 'kvasir_node_slow_network_seconds{cluster="c", name="network"}', values: '0x9 0.1x10'}
+      - {series: 'kvasir_orchestrator_slow_disk_seconds{cluster="c", name="orch1"}', values: '0x20'}
+      - {series: 'kvasir_orchestrator_slow_disk_seconds{cluster="c", name="orch2"}', values: '0x9 30x10'}
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="KvasirSlowDisk", cluster="c", name="disk"}', value: 1}
+          - {labels: '{alertname="KvasirSlowNetwork", cluster="c", name="network"}', value: 1}
+          - {labels: '{alertname="KvasirOrchestratorSlowDisk", cluster="c", name="orch2"}', value: 1}
 
   - name: hints
     interval: 1m

@@ -16,6 +16,7 @@ paths:
         - $ref: "#/components/parameters/key"
         - $ref: "#/components/parameters/keyParameter"
         - $ref: "#/components/parameters/r"
+        - $ref: "#/components/parameters/snapshot"
         - $ref: "#/components/parameters/timeout"
         - {name: output, in: query, schema: {type: string, enum: [value, json], default: value}}
         - $ref: "#/components/parameters/ifMatch"
@@ -122,6 +123,7 @@ paths:
       summary: Read up to 100 keys as they were at one moment, in a conditional namespace.
       parameters:
         - $ref: "#/components/parameters/namespace"
+        - $ref: "#/components/parameters/snapshot"
         - $ref: "#/components/parameters/timeout"
       requestBody:
         required: true
@@ -273,10 +275,33 @@ paths:
         "503": {$ref: "#/components/responses/Unavailable"}
         "504": {$ref: "#/components/responses/OutcomeUnknown"}
         "507": {$ref: "#/components/responses/DiskFull"}
+  /v1/snapshot/{namespace}:
+    post:
+      operationId: snapshot
+      summary: Take a snapshot of a conditional namespace, or keep an existing one for longer.
+      parameters:
+        - $ref: "#/components/parameters/namespace"
+        - $ref: "#/components/parameters/snapshot"
+        - $ref: "#/components/parameters/timeout"
+        - {name: keep, in: query, schema: {type: string, default: 1m}, description: "How long to keep it, at most 24h."}
+      responses:
+        "200":
+          description: The timestamp of the snapshot.
+          content:
+            application/json: {schema: {type: object, required: [snapshot], properties: {snapshot: {type: string}}}}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/NotKnown"}
+        "403": {$ref: "#/components/responses/NotAllowed"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "409": {$ref: "#/components/responses/Refused"}
+        "421": {$ref: "#/components/responses/WrongHost"}
+        "429": {$ref: "#/components/responses/Overloaded"}
+        "500": {$ref: "#/components/responses/Defect"}
+        "503": {$ref: "#/components/responses/Unavailable"}
   /v1/scan/{namespace}:
     get:
       operationId: scan
-      summary: List records in the order of their keys. The timeout counts for each page.
+      summary: List records in the order of their keys. In a conditional namespace they are a snapshot, unless single pages are asked for. The timeout counts for each page.
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/prefix"
@@ -284,6 +309,7 @@ paths:
         - $ref: "#/components/parameters/end"
         - $ref: "#/components/parameters/keysOnly"
         - $ref: "#/components/parameters/r"
+        - $ref: "#/components/parameters/snapshot"
         - $ref: "#/components/parameters/timeout"
         - {name: limit, in: query, schema: {type: integer}, description: "The greatest number of records, or 0 for all."}
         - {name: reverse, in: query, schema: {type: boolean}, description: "Begin with the last key. Only within one partition."}
@@ -318,7 +344,7 @@ paths:
         - $ref: "#/components/parameters/end"
         - $ref: "#/components/parameters/keysOnly"
         - {name: from_start, in: query, schema: {type: boolean}, description: "Begin with a list of all present records, unless there is a token."}
-        - {name: in_order, in: query, schema: {type: boolean}, description: "Tell every write in the order of time, about 5 s later."}
+        - {name: in_order, in: query, schema: {type: boolean}, description: "Tell every write in the order of time, within a second."}
         - {name: token, in: query, schema: {type: string}, description: "That of the watermark after which the watch continues."}
         - {name: Last-Event-ID, in: header, schema: {type: string}, description: "A token. It counts instead of the parameter."}
         - {name: Accept, in: header, schema: {type: string}, description: "With text/event-stream, 429 and 503 come as an event of the kind error."}
@@ -383,6 +409,7 @@ components:
     keyParameter: {name: key, in: query, schema: {type: string}, description: "The key, if the path ends with the namespace."}
     w: {name: w, in: query, schema: {type: string}, description: "The write quorum: a count, a share such as 0.4, one, quorum or all. It may have a place, as in quorum@local."}
     r: {name: r, in: query, schema: {type: string}, description: "The read quorum, written like w."}
+    snapshot: {name: snapshot, in: query, schema: {type: string}, description: "The timestamp of a snapshot, to use it instead of the present state."}
     ttl: {name: ttl, in: query, schema: {type: string}, description: "The time to live, such as 30s or 7d; never; or keep."}
     timeout: {name: timeout, in: query, schema: {type: string, default: 5s}, description: More than 1m counts as 1m.}
     prefix: {name: prefix, in: query, schema: {type: string}}

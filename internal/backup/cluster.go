@@ -39,8 +39,6 @@ type Cluster struct {
 	Rate int
 	// Say tells people what they should know. Several goroutines may call it.
 	Say func(string)
-	// Leader turns on the feed of a namespace that cannot be backed up without one.
-	Leader adminv1.ControlServiceClient
 	// Reachable has a namespace that cannot be read in full read in the regions that answer.
 	Reachable bool
 
@@ -201,13 +199,14 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			}
 			return nil, false
 		}
-		if ns.Feed.KeysOnly {
-			c.Say(fmt.Sprintf("the feed of namespace %s keeps no values, so the backup is not one moment of it", name))
+		state, failed := c.stateOption(ctx, ns)
+		if failed != nil {
+			yield(Record{}, failed)
+			return
 		}
-		var failed error
 		stopped, copies := false, readsCopies(ns) && o.regions == nil
 		if copies {
-			failed, stopped = pass(c.Client.ReportRows(ctx, client.Report{}, client.RowOptions{}, client.Namespace(name)))
+			failed, stopped = pass(c.Client.ReportRows(ctx, client.Report{}, client.RowOptions{}, client.Namespace(name), state))
 			if failed != nil {
 				c.Say("the copies for reports of namespace " + name + " cannot be read, so the data nodes are: " + failed.Error())
 			}
@@ -217,7 +216,7 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			if o.regions != nil {
 				fallback = clientopt.FallbackReachable
 			}
-			failed, stopped = pass(c.scan(ctx, ns, next, client.Namespace(name), client.R(readQuorum(ns)), clientopt.ScanFallback(fallback), clientopt.Raw()))
+			failed, stopped = pass(c.Client.Scan(ctx, client.Range{Start: next}, client.Namespace(name), state, client.R(readQuorum(ns)), clientopt.ScanFallback(fallback), clientopt.Raw()))
 		}
 		if stopped {
 			return
@@ -236,6 +235,22 @@ func (c *Cluster) Read(ctx context.Context, name string) iter.Seq2[Record, error
 			yield(Record{}, failed)
 		}
 	}
+}
+
+// stateOption returns the option by which the reads of a namespace show one state, as far as they can. With a feed they need none: its
+// changes bring the records to a watermark, from which the archive continues.
+func (c *Cluster) stateOption(ctx context.Context, ns *topology.Namespace) (client.CallOption, error) {
+	switch refusal := c.Topology.CheckSnapshots(ns); {
+	case HasMoments(ns):
+	case refusal == nil:
+		taken, err := c.Client.Snapshot(ctx, 0, client.Namespace(ns.Name))
+		return client.At(taken), err
+	case ns.HasHeads(): // the pages of a collection would not fit together
+		return nil, fmt.Errorf("%w\nUntil then, give the namespace a feed with kvctl namespace set %s --feed 10m --feed-values", refusal, ns.Name)
+	case ns.Feed.KeysOnly:
+		c.Say(fmt.Sprintf("the feed of namespace %s keeps no values, so the backup is not one moment of it", ns.Name))
+	}
+	return client.NoSnapshot(), nil
 }
 
 // readsCopies reports whether the copies for reports can stand in for the replicas. A copy may get the writes of a transaction long after it

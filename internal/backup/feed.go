@@ -129,8 +129,10 @@ func follow(ctx context.Context, f Feed, from Mark, add func(change) error, reac
 	return errors.New("the feed has ended")
 }
 
-// HasMoments reports whether the backups of a namespace are one moment each.
-func HasMoments(ns *topology.Namespace) bool { return ns.Feed.On() && !ns.Feed.KeysOnly }
+// HasMoments reports whether the feed of a namespace can bring a backup to a point in time.
+func HasMoments(ns *topology.Namespace) bool {
+	return ns.Feed.On() && !ns.Feed.KeysOnly && !ns.HasStandbyView()
+}
 
 // clusterFeed is the Feed of a namespace of a cluster.
 type clusterFeed struct {

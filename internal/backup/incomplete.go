@@ -81,7 +81,7 @@ func (c *creation) readAll(namespaces []Namespace, bases map[string]Namespace, r
 		preparing.SetLimit(probesAtOnce)
 		ending.SetLimit(capturesAtOnce)
 		for i := range namespaces {
-			if attempt == 0 || errors.Is(errs[i], ErrUnreachable) || errors.Is(errs[i], errNeedsFeed) {
+			if attempt == 0 || errors.Is(errs[i], ErrUnreachable) {
 				due = append(due, i)
 				preparing.Go(func() error {
 					errs[i] = namespaces[i].prepare(c.ctx, errs[i])
@@ -98,7 +98,7 @@ func (c *creation) readAll(namespaces []Namespace, bases map[string]Namespace, r
 			ended := func(err error) {
 				if errs[i] = err; errors.Is(err, errTarget) || errors.Is(err, errSwapped) {
 					abort(fmt.Errorf("namespace %s: %w", ns.Name, err))
-				} else if err != nil && c.ctx.Err() == nil && len(namespaces) > 1 && !errors.Is(err, ErrDropped) && !errors.Is(err, errNeedsFeed) {
+				} else if err != nil && c.ctx.Err() == nil && len(namespaces) > 1 && !errors.Is(err, ErrDropped) {
 					ns.origin.sayf("namespace %s cannot be backed up, so the backup continues without it: %s", ns.Name, err)
 				}
 			}

@@ -12,7 +12,6 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -27,14 +26,7 @@ type origin struct {
 // ErrUnreachable is the error for a namespace of which the replicas that answer may lack acknowledged writes.
 var ErrUnreachable = errors.New("too few replicas answer to read every acknowledged write")
 
-// errNeedsFeed is the error of a scan whose pages may not fit together.
-var errNeedsFeed = errors.New("large collections have changed during the backup, which needs a feed with values to read them at one moment")
-
-const (
-	probeTimeout = 5 * time.Second
-	// collectionsFeed is how long a feed keeps changes if a backup turns it on. A backup reads them at once.
-	collectionsFeed = 10 * time.Minute
-)
+const probeTimeout = 5 * time.Second
 
 func (o *origin) sayf(format string, args ...any) {
 	if o != nil {
@@ -79,9 +71,6 @@ func (ns *Namespace) prepare(ctx context.Context, earlier error) error {
 	if o == nil {
 		return earlier
 	}
-	if errors.Is(earlier, errNeedsFeed) {
-		return o.addFeed(ctx, ns)
-	}
 	err := ns.Probe(ctx)
 	switch {
 	case err == nil:
@@ -113,21 +102,6 @@ func (o *origin) probeRegion(ctx context.Context, region string) error {
 	ns := o.namespace
 	slots := ns.Layout.Slots(region, ns.N).Len()
 	return o.probe(ctx, fmt.Sprintf("%d@%s", slots-min(slots, ns.LeastWrites(), ns.W.Need(slots))+1, region))
-}
-
-// addFeed gives a namespace a feed with values. The feed stays on, because the next backup will need it, too.
-func (o *origin) addFeed(ctx context.Context, ns *Namespace) error {
-	changed, err := TurnFeedOn(ctx, o.cluster.Leader, o.namespace, collectionsFeed)
-	if err != nil {
-		return fmt.Errorf("%w: %w", errNeedsFeed, err)
-	}
-	o.sayf("namespace %s now has a feed of %s, and is read again: its large collections change too often to be backed up without one", ns.Name, changed.Feed)
-	if !chans.Await(ctx, time.After(leadTime)) { // the log has to reach back that far, and nodes refuse watches until they know of it
-		return ctx.Err()
-	}
-	o.namespace = changed
-	*ns, err = o.describe()
-	return err
 }
 
 // TurnFeedOn gives a namespace a feed with values, and returns the namespace. A feed without values keeps its retention.

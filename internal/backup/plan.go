@@ -77,6 +77,24 @@ func (r *Repository) Plan(ctx context.Context, ns *Namespace, prefix []byte, ord
 	return p, nil
 }
 
+// CompressedBytes estimates how much disk space the records with a prefix need when they are restored, by their size in the backup.
+func (r *Repository) CompressedBytes(ctx context.Context, ns *Namespace, prefix []byte) (sum int64, _ error) {
+	for part, err := range r.partsWith(ctx, ns, prefix) {
+		if err != nil {
+			return 0, err
+		}
+		stored := int64(0)
+		for _, layer := range part.Layers {
+			stored += layer.Keys.Size
+			if layer.Values != nil {
+				stored += layer.Values.Size
+			}
+		}
+		sum += min(stored, part.Bytes) // later layers replace records of earlier ones
+	}
+	return sum, nil
+}
+
 // Start returns the first key that has to be read from the backup, or nil.
 func (p *Plan) Start() []byte {
 	for _, s := range p.stretches {
@@ -132,7 +150,7 @@ func (p *Plan) lastStored(ctx context.Context, c Store, into string) (last clien
 	for none := len(p.stretches); end < none; {
 		middle := (end + none) / 2
 		found := false
-		for _, err := range c.Scan(ctx, client.Range{Prefix: p.prefix, Start: p.stretches[middle].from, Limit: 1, KeysOnly: true}, client.Namespace(into)) {
+		for _, err := range c.Scan(ctx, client.Range{Prefix: p.prefix, Start: p.stretches[middle].from, Limit: 1, KeysOnly: true}, client.Namespace(into), client.NoSnapshot()) {
 			if found = true; err != nil {
 				return last, 0, err
 			}
@@ -147,7 +165,7 @@ func (p *Plan) lastStored(ctx context.Context, c Store, into string) (last clien
 		return last, 0, nil
 	}
 	s := &p.stretches[end-1]
-	for rec, err := range c.Scan(ctx, client.Range{Prefix: p.prefix, Start: s.from, End: s.to, Limit: sampleKeys * s.slices, KeysOnly: true}, client.Namespace(into)) {
+	for rec, err := range c.Scan(ctx, client.Range{Prefix: p.prefix, Start: s.from, End: s.to, Limit: sampleKeys * s.slices, KeysOnly: true}, client.Namespace(into), client.NoSnapshot()) {
 		if err != nil {
 			return last, 0, err
 		}

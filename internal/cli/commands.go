@@ -40,6 +40,7 @@ func (a *App) commands() []commandGroup {
 	return []commandGroup{{"Records", []connect.NewCommand{
 		records.Put, records.Get, records.Del, records.TTL, records.Incr,
 		records.Append, records.Transaction, records.Lock, records.Scan, watch.Watch, importexport.Import, importexport.Export, importexport.Compare,
+		connect.Parent("snapshot", "Keep one state of a namespace for several reads", records.SnapshotHelp, "  kvctl snapshot take -n bank --keep 1h", records.TakeSnapshot),
 		connect.Parent("report", "Count, list and sum records on the reporting nodes", reports.ReportHelp, `  kvctl report count -n orders
   kvctl report scan -n orders --prefix 2026/ --where 'total > 1000' --limit 20
   kvctl report aggregate -n orders --by country --measure count --measure 'sum(total)'`,
@@ -54,6 +55,10 @@ its incarnation as #17: the number that the cluster gives to a data directory on
   kvctl node status node2
   kvctl node drain node2 --wait`,
 			ring.NodeDrain, ring.NodeDecommission, ring.NodeReplace, nodes.NodeLs, nodes.NodeStatus),
+		connect.Parent("orchestrator", "Show, add, remove or replace orchestrators", nodes.OrchestratorHelp, `  kvctl orchestrator ls
+  kvctl orchestrator add kv4:7390
+  kvctl orchestrator replace orch1 kv4:7390`,
+			nodes.OrchestratorAdd, nodes.OrchestratorRemove, nodes.OrchestratorReplace, nodes.OrchestratorLs),
 		connect.Parent("ring", "Show and change which nodes hold which keys",
 			`Shows and changes which nodes hold which keys. The hash of a key is its token on the ring. The ring
 is divided into vnodes of equal size, and the slots of a vnode name the nodes that hold it.`, `  kvctl ring describe greeting

@@ -80,6 +80,9 @@ func drawNow(l *pageView) (any, error) {
 	d.Findings, d.Course = slices.Concat(few(view.Shortfalls(health.Namespaces)), few(health.Remarks())), replacements(s, l.now)
 	d.Advice = slices.Concat(adviceOnDownNodes(s), few(health.Advice()))
 	for _, c := range s.Conditions {
+		if slices.Contains(view.CapacityConditions, c.GetKind()) {
+			continue // the advice says that
+		}
 		if !slices.Contains([]string{clusterstate.ConditionRedundancy, clusterstate.ConditionProvision, clusterstate.ConditionStandby, clusterstate.ConditionReplicas}, c.GetKind()) { // the findings say that
 			d.Course = append(d.Course, c.GetText())
 		}

@@ -97,7 +97,7 @@ func (s *store) collection(name []byte) (*foundCollection, error) {
 		return nil, err
 	}
 	f := &foundCollection{Label: strings.Trim(string(partition.Shown(v.Value)), "()"), Size: s.collectionSize(name), Expires: expiryText(v.ExpiresAt)}
-	key, err := dump.Open(s.ctx, s.db, s.Name, name)
+	key, err := dump.Open(s.ctx, s.db, s.Name, name, 0)
 	if err != nil {
 		return nil, err
 	}

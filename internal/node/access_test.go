@@ -109,7 +109,7 @@ var mayCall = map[string][]string{
 		"KVService/Session", "KVService/Trace", "TopologyService/GetTopology", "TopologyService/WatchTopology", "TunnelService/Connect",
 		"UsageService/GetNamespaceUse", "UsageService/GetSlowRequests",
 	},
-	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Redis", "KVService/Scan", "FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy", "ControlService/GetStandby", "UsageService/SampleCrossings"},
+	"reader node":   {"KVService/Get", "KVService/GetAll", "KVService/Redis", "KVService/Scan", "KVService/Snapshot", "FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy", "ControlService/GetStandby", "UsageService/SampleCrossings"},
 	"writer node":   {"KVService/Put", "KVService/Delete", "KVService/SetTTL", "KVService/Batch"},
 	"reporter node": {"ReportService/Report"},
 	"manager node":  {"ControlService/UpdateNamespace", "ControlService/DropNamespace", "RepairService/SettleNamespace", "ControlService/ConvertNamespace"},
@@ -118,15 +118,17 @@ var mayCall = map[string][]string{
 		"KVService/Restore", "ControlService/CreateNamespace", "ControlService/RenameNamespace", "ControlService/ListChanges", "ControlService/GetClusterStatus", "ControlService/StartOperation",
 		"ControlService/SteerOperation", "ControlService/ListOperations", "ControlService/ReportOperation", "ControlService/UpdateSettings", "ControlService/ListSettings",
 		"ControlService/GetCapacity", "ControlService/ListProvisions", "ControlService/AcceptLoss", "ControlService/HoldBack",
+		"ControlService/AddOrchestrator", "ControlService/RemoveOrchestrator",
 		"ControlService/GetAccess", "ControlService/ChangeAccess", "ControlService/GetLogins",
 		"StatusService/GetNodeStatus", "StatusService/GetOrchestratorStatus", "StatusService/GetNodeUse", "StatusService/GetHotKeys",
 		"RepairService/GetRepairStatus", "RepairService/StartRepair", "RepairService/PauseRepair", "RepairService/ExplainCollection", "RepairService/ListHints",
 		"RecoveryService/GetRecoveryState", "RecoveryService/Seal", "ProcessService/GetProcess", "ProcessService/Restart",
 	},
 	"node": {
-		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
+		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "ControlService/RegisterOrchestrator", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
 		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "RosterService/DescribePort", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
 		"QuotaService/ExchangeSizes", "CopierService/RunCopier", "CopierService/Quiesce", "CopierService/Throttle",
+		"ImageService/Capture", "ImageService/Release", "ImageService/Lookup", "ImageService/ListParents", "ImageService/Publish", "ImageService/Keep", "ImageService/Discard",
 		"KVService/Increment", "KVService/Append", "KVService/Commit", // for users who may read and write
 	},
 }

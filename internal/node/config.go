@@ -53,7 +53,7 @@ type Config struct {
 	CacheBytes          int64         `yaml:"cache_bytes" help:"block cache, in bytes; by default smaller with less than 1 GiB of memory, and larger with more than 2 GiB"`
 	RecordCacheBytes    int64         `yaml:"record_cache_bytes" help:"cache of records that are read often or were written lately, in bytes; 0: none"`
 	MemTableBytes       int64         `yaml:"memtable_bytes" help:"one memtable, in bytes"`
-	MinBlobBytes        int           `yaml:"min_blob_bytes,omitempty" help:"size from which records go to blob files: faster writes, slower scans and backups, and no way back to older versions; 0: never"`
+	MinBlobBytes        int           `yaml:"min_blob_bytes,omitempty" help:"size from which records go to blob files: faster writes, slower scans and backups; 0: from 2 MiB"`
 	CPULimit            float64       `yaml:"cpu_limit" help:"cores that count as full use; 0: what the control groups (cgroups) allow, or all cores"`
 	MinFreeDiskBytes    int64         `yaml:"min_free_disk_bytes" help:"free space below which writes are refused; 0: a twentieth of the disk, at most 1 GiB"`
 	ScrubCycle          time.Duration `yaml:"scrub_cycle" help:"how often all data on disk are read to find bit rot"`

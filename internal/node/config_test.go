@@ -60,7 +60,7 @@ func TestCachesFollowMemory(t *testing.T) {
 		cache, records, memtables int64
 	}{
 		{0, 128, 128, 32}, {64 << 30, 128, 128, 32}, {1 << 30, 128, 128, 32},
-		{512 * mib, 64, 64, 16}, {256 * mib, 16, 16, 8}, {100 * mib, 6, 6, 3}, {mib, 1, 1, 1},
+		{512 * mib, 32, 32, 16}, {256 * mib, 16, 16, 8}, {100 * mib, 6, 6, 3}, {mib, 1, 1, 1},
 	} {
 		c := DefaultsFor(tc.memory)
 		c.Name, c.DataDir, c.Orchestrators, c.Advertise, c.AdminAdvertise, c.GossipAdvertise = "n1", "data", []string{"o:1"}, "h:1", "h:2", "h:3"
@@ -88,7 +88,7 @@ func TestCacheExtension(t *testing.T) {
 		{"an empty machine", DefaultsFor(24 * gib), 0, 24 * gib, 23 * gib, 3*gib - 128*mib},
 		{"a limit of 2 GiB", DefaultsFor(2 * gib), 0, 24 * gib, 23 * gib, 128 * mib},
 		{"a limit of 1 GiB", DefaultsFor(gib), 0, 24 * gib, 23 * gib, 128 * mib},
-		{"a limit of 512 MiB", DefaultsFor(512 * mib), 0, 24 * gib, 23 * gib, 64 * mib},
+		{"a limit of 512 MiB", DefaultsFor(512 * mib), 0, 24 * gib, 23 * gib, 0},
 		{"less than a node needs", DefaultsFor(256 * mib), 0, 24 * gib, 23 * gib, 0},
 		{"little to spare", DefaultsFor(24 * gib), gib, 24 * gib, 9 * gib, gib + 256*mib},
 		{"others need it", DefaultsFor(24 * gib), gib, 24 * gib, 6 * gib, 512 * mib},

@@ -130,8 +130,8 @@ func (c leaderConn) ask(ctx context.Context, address, method string, request any
 func (n *Node) forwardToLeader(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	response := rpc.ControlResponse(info.FullMethod)
 	switch request.(type) {
-	case *adminv1.RegisterNodeRequest, *adminv1.GrantLeaseRequest, *adminv1.EvictCopiesRequest, *adminv1.RaiseLevelRequest:
-		response = nil // only nodes send them, and nodes know the orchestrators
+	case *adminv1.RegisterNodeRequest, *adminv1.GrantLeaseRequest, *adminv1.EvictCopiesRequest, *adminv1.RaiseLevelRequest, *adminv1.RegisterOrchestratorRequest:
+		response = nil // only processes send them, and processes know the orchestrators
 	}
 	if response == nil {
 		return handler(ctx, request)

@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/node/topocache"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
 // openStore opens the data directory. A directory that has lost acknowledged records, or cannot be read, is
@@ -140,7 +141,7 @@ func (n *Node) deleteSetAside(t *topology.Topology) {
 	if len(t.Incoming(n.id.Incarnation)) > 0 || !t.HasDataOn(n.id.Incarnation) || t.IsFilling(n.id.Incarnation) {
 		return
 	}
-	if err := storage.ForgetAside(n.cfg.Seams.FS, n.cfg.DataDir); err != nil {
+	if err := pebbledir.ForgetAside(n.cfg.Seams.FS, n.cfg.DataDir); err != nil {
 		n.cfg.Logger.Error("cannot delete the data directory that was set aside", "err", err)
 	}
 }
@@ -220,10 +221,6 @@ func (n *Node) sweepUnder(t *topology.Topology) bool {
 	return true
 }
 
-// diskUsage is the last measurement of the disk. Status requests use it instead of measuring, because measuring
-// a disk that hangs may take for ever.
-type diskUsage struct{ used, available uint64 }
-
 // watchDisk checks and measures the disk every second until ctx ends.
 func (n *Node) watchDisk(ctx context.Context) {
 	tick := time.Tick(time.Second)
@@ -236,12 +233,11 @@ func (n *Node) watchDisk(ctx context.Context) {
 	}
 }
 
+// measureDisk keeps a measurement for status requests, because measuring a disk that hangs may take for ever.
 func (n *Node) measureDisk() {
-	u := diskUsage{used: n.store.Metrics().DiskSpaceUsage()}
-	if available, _, err := n.store.Disk.Usage(); err == nil {
-		u.available = available
-	}
-	n.disk.Store(&u)
+	disk := n.store.Disk.Space()
+	disk.Used = n.store.Metrics().DiskSpaceUsage()
+	n.disk.Store(&disk)
 }
 
 // detectStall notes whether the disk hangs. The node then serves nothing, because requests would wait for the

@@ -26,8 +26,8 @@ func DefaultsFor(memoryBytes uint64) Config {
 	}
 	mib := int64(min(memoryBytes/cacheShare, 1<<40)) >> 20
 	c.MemTableBytes = min(c.MemTableBytes, max(mib/4, 1)<<20)
-	if memoryBytes < leastMemory {
-		mib /= 2 // pages, windows and the program itself do not shrink with the memory
+	if memoryBytes < ampleMemory {
+		mib /= 2 // the largest values, connections and the program itself do not shrink with the memory
 	}
 	c.CacheBytes = min(c.CacheBytes, max(mib, 1)<<20)
 	c.RecordCacheBytes = min(c.RecordCacheBytes, max(mib, 1)<<20)
@@ -52,8 +52,8 @@ func (c *Config) blockCacheBytes() int64 {
 	return max(c.CacheBytes, int64(min(c.MemoryBytes/(2*cacheShare), 1<<40)))
 }
 
-// leastMemory is what a node needs.
-const leastMemory = 512 << 20
+// leastMemory is what a node needs. Below ampleMemory, caches must stay small, to leave room for a burst of the largest values.
+const leastMemory, ampleMemory = 512 << 20, 1 << 30
 
 // versionCacheEntries returns 0 for the usual size, about 20 MiB, unless memory is scarce.
 func (c *Config) versionCacheEntries() int {
@@ -79,7 +79,7 @@ func (c *Config) bufferBytes() int {
 // maxExtension returns by how many bytes the cache of records may exceed its size. On a small machine it may double: a header saves a disk
 // read with 20 bytes, and the page cache needs the whole record for that.
 func (c *Config) maxExtension() int64 {
-	if !c.cachesGrow() || c.MemoryBytes < leastMemory {
+	if !c.cachesGrow() || c.MemoryBytes < ampleMemory {
 		return 0
 	}
 	most := max(int64(min(c.MemoryBytes/cacheShare, 1<<40)), 2*DefaultsFor(c.MemoryBytes).RecordCacheBytes)

@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/node/replica"
-	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -34,12 +34,13 @@ func (n *Node) registerMetrics() {
 	n.gauge("node", "epoch", "Epoch of the topology in use.", func() float64 { return float64(n.fence.Topology().Epoch) })
 	n.gauge("node", "cpu_utilization_ratio", "Process CPU over its allowance, mean of the last minute.", n.process.CPU)
 	n.gauge("node", "memory_limit_bytes", "Memory that the process may take: the least that its control groups allow, or what the machine has.", func() float64 { return float64(n.process.Limits.Load().MemoryBytes) })
-	n.flag("node", "set_aside", "1 while a damaged data directory is set aside until the node has its records again.", func() bool { return storage.HasAside(n.cfg.Seams.FS, n.cfg.DataDir) })
+	n.flag("node", "set_aside", "1 while a damaged data directory is set aside until the node has its records again.", func() bool { return pebbledir.HasAside(n.cfg.Seams.FS, n.cfg.DataDir) })
 	n.gauge("node", "linked_peers", "Nodes to which this node has links.", func() float64 { return float64(len(n.peers.Linked())) })
 	n.gauge("node", "unreachable_peers", "Nodes that do not answer on the links of this node.", func() float64 { return float64(len(n.peers.Unreachable())) })
 	n.gauge("node", "replica_calls_pending", "Calls to other replicas without a reply.", func() float64 { return float64(n.peers.Pending()) })
 	n.gauge("clock", "offset_seconds", "This clock against the median of its peers.", func() float64 { d, _ := n.clock.Offset(); return d.Seconds() })
 	n.gauge("clock", "lead_seconds", "How far the hybrid clock leads the cluster's time.", func() float64 { return float64(n.clock.Lead()) / 1000 })
+	n.registerSlownessMetrics()
 	n.registerHintMetrics()
 	n.registerUsageMetrics()
 	n.gauge("feed", "log_bytes", "Space that the logs of changes take on the disk.", func() float64 { bytes, _ := n.logKeeper.Use(); return float64(bytes) })

@@ -23,11 +23,13 @@ import (
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/space"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/node/antientropy"
 	"github.com/kvasirdb/kvasir/internal/node/backupjob"
 	"github.com/kvasirdb/kvasir/internal/node/clusterlink"
@@ -36,6 +38,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/feed"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/partitionsize"
 	"github.com/kvasirdb/kvasir/internal/node/peers"
 	"github.com/kvasirdb/kvasir/internal/node/procstat"
@@ -43,6 +46,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/reporting"
 	"github.com/kvasirdb/kvasir/internal/node/scrub"
+	"github.com/kvasirdb/kvasir/internal/node/slownode"
+	"github.com/kvasirdb/kvasir/internal/node/snapshot"
 	"github.com/kvasirdb/kvasir/internal/node/stalecopy"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/node/sweeper"
@@ -118,12 +123,14 @@ type Node struct {
 	watched          struct {
 		sync.Mutex
 		changed chan struct{} // closed and replaced when the health of a peer changes
-		alive   map[uint64]bool
+		health  map[uint64]peerHealth
 	}
 
 	// What serves requests, and what keeps replicas equal and complete.
 	replica     *replica.Replica
 	coordinator *coordinator.Coordinator
+	images      *snapshot.Images
+	snapshots   *snapshot.Taker
 	feed        *feed.Service
 	logKeeper   *replica.LogKeeper
 	links       *clusterlink.Service
@@ -135,7 +142,8 @@ type Node struct {
 	filler      *handoff.Filler
 	copies      *handoff.CopyCompleter
 
-	// How namespaces share it.
+	// How namespaces and background jobs share it.
+	pacer   pace.Pacer
 	window  *fairshare.Window
 	usage   *usage.Ledger
 	slowLog *slowlog.Log
@@ -147,8 +155,9 @@ type Node struct {
 	// behind is what the node has missed and waits for before it reports that it is ready, or nil.
 	// keepReason is why a node that was removed does not start over yet, or nil.
 	behind, keepReason atomic.Pointer[string]
-	disk               atomic.Pointer[diskUsage]
+	disk               atomic.Pointer[space.Disk]
 	process            *procstat.Sampler
+	slow               *slownode.Monitor
 
 	// Its end. stopping is closed when a stop begins. The goroutine that writes hints ends after the other workers.
 	stopping, outdated chan struct{}
@@ -166,6 +175,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+	if files := port.OpenFiles(); files < port.LeastOpenFiles {
+		return nil, fmt.Errorf("the limit on open files is too low: it is %d, and a node needs at least %d; raise the hard limit (systemd: LimitNOFILE=, Docker: --ulimit nofile=, shell: ulimit -Hn)", files, port.LeastOpenFiles)
+	}
 	if cfg.Seams.FS == nil && cfg.DiskWaits != nil {
 		cfg.Seams.FS = procstat.TimedFS{FS: vfs.Default, Waits: cfg.DiskWaits}
 	}
@@ -179,6 +191,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		started: time.Now(), stopping: make(chan struct{}), outdated: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	n.transport.Ports = cfg.ports()
+	n.transport.Budget = admission.NewBudget(cfg.MemoryBytes)
 	n.markOutdated = sync.OnceFunc(func() { close(n.outdated) })
 	n.watched.changed = make(chan struct{})
 	if cfg.ReadyWhen == readyWhenCaughtUp {
@@ -240,6 +253,9 @@ func (n *Node) open(ctx, run context.Context) error {
 	if err := n.openStore(); err != nil {
 		return err
 	}
+	if err := n.awaitReservation(ctx); err != nil {
+		return err
+	}
 	n.guard = access.New(access.Config{
 		Topology: n.fence.Topology, Security: n.transport.Security, Logger: n.cfg.Logger, Metrics: n.registry, Audit: n.cfg.AuditLog,
 		Refresh: func(ctx context.Context, epoch uint64) error { return n.topologies.Refresh(ctx, epoch) },
@@ -281,28 +297,34 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.leader = leaderConn{dial: n.transport, addresses: n.topologies.Orchestrators}
 	n.topologies.Adopted, n.topologies.Prepare, n.topologies.Cleanup = n.adopted, n.prepare, n.cleanup
 	n.pool = rpc.NewPool()
-	n.partitions = partitionsize.New(partitionsize.Config{Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Logger: cfg.Logger, Metrics: n.registry})
+	n.partitions = partitionsize.New(partitionsize.Config{Pacer: &n.pacer, Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Logger: cfg.Logger, Metrics: n.registry})
 	stalled := func() time.Duration { present, _ := n.store.Disk.Stalls(); return present }
 	n.window, n.usage = fairshare.New(cfg.Background, n.registry), usage.New(n.fence.Topology, n.registry)
 	n.slowLog = slowlog.New(n.usage.NoteSlow)
+	n.images = n.newImages()
 	n.replica = replica.New(replica.Config{
-		Self: n.id.Incarnation, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: cfg.Logger,
+		Self: n.id.Incarnation, Pacer: &n.pacer, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: cfg.Logger,
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.Refresh(ctx, epoch, address)
 		},
 		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursors.Find, Applied: n.topologies.Applied,
-		Window: n.window, PartitionFull: n.partitions.Full, Stalled: stalled, MaxStalledBytes: cfg.maxStalledBytes(),
+		Images: n.images, Window: n.window, PartitionFull: n.partitions.Full, Stalled: stalled, MaxStalledBytes: cfg.maxStalledBytes(),
 		Relay: func(call *replicav1.Call, done func(*replicav1.RelayResult)) { n.coordinator.Relay(call, done) },
 		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
 			n.coordinator.Propose(epoch, op, done)
 		},
 	})
 	n.peers = peers.New(peers.Config{
-		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Pool: n.pool, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
-		Link: rpc.LinkConfig{Transport: n.meteredTransport(), WallClock: cfg.Seams.WallClock}, Intercept: cfg.Seams.Intercept,
+		Self: n.id.Incarnation, Pacer: &n.pacer, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Pool: n.pool, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
+		SlowChanged: n.detectHealthChanges,
+		Link:        rpc.LinkConfig{Transport: n.meteredTransport(), WallClock: cfg.Seams.WallClock}, Intercept: cfg.Seams.Intercept,
 		Handle: func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 			return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
 		},
+	})
+	n.slow = slownode.New(slownode.Config{
+		IsNear: n.isInRegion, Syncs: n.store.Disk.SampleSyncs, RoundTrips: n.peers.SampleRoundTrips, Busy: n.process.Busy,
+		Changed: n.announce, Logger: cfg.Logger,
 	})
 	n.hub = pubsub.New(pubsub.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, BootID: n.registrar.bootID, Peers: n.peers.Reachable, Metrics: n.registry})
 	n.gateways.roster = roster.New(roster.Config{Cluster: n.id.ClusterID, Incarnation: n.id.Incarnation, Peers: n.peers.Reachable})
@@ -312,15 +334,17 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Self: n.id.Incarnation, Name: cfg.Name, Cluster: n.id.ClusterID, Store: n.store, Fence: n.fence, Clock: n.clock, BootClock: cfg.Seams.BootClock,
 		Leader: adminv1.NewControlServiceClient(n.leader), Refresh: n.topologies.Refresh, Refuse: n.refuse, Logger: cfg.Logger, Metrics: n.registry,
 	})
+	n.snapshots = n.newTaker()
 	n.coordinator = coordinator.New(coordinator.Config{
 		Self: n.id.Incarnation, Fence: n.fence, Clock: n.clock, Hints: n.hints, Peers: n.peers, Full: n.peers.Full,
+		Slow: n.peers.Slow, SlowSyncs: n.peers.SlowSyncs,
 		Refresh: n.refreshFrom,
 		Refuse:  n.refuseClients, Stalled: stalled, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored: n.store.Get, PartitionFull: n.partitions.Full,
-		Observer: &n.gateways.crossings,
-		Window:   n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
+		Observer: &n.gateways.crossings, Snapshots: n.snapshots, Budget: n.transport.Budget, Pacer: &n.pacer,
+		Window: n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
 			if sweeper.Owns(program) {
 				return sweeper.Interpret(program, tx)
@@ -329,12 +353,15 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		},
 	})
 	n.gateways.cursors.Ask = n.lookupCursor
-	n.interpreter = redis.NewInterpreter(redis.Config{Topology: n.fence.Topology, Run: n.coordinator.Run, Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors, Lookups: &n.gateways.lookups, Crossings: &n.gateways.crossings})
+	n.interpreter = redis.NewInterpreter(redis.Config{
+		Topology: n.fence.Topology, Run: n.coordinator.Run, Get: kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
+		Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors, Lookups: &n.gateways.lookups, Crossings: &n.gateways.crossings,
+	})
 	n.sweeper = sweeper.New(sweeper.Config{
-		Self: n.id.Incarnation, Store: n.store, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
+		Self: n.id.Incarnation, Pacer: &n.pacer, Store: n.store, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.quota = quota.New(quota.Config{
-		Self: n.id.Incarnation, Cluster: n.id.ClusterID, Store: n.store, Topology: n.fence.Topology, Alive: n.peers.Alive, Conn: n.peers.Conn,
+		Self: n.id.Incarnation, Pacer: &n.pacer, Cluster: n.id.ClusterID, Store: n.store, Topology: n.fence.Topology, Alive: n.peers.Alive, Conn: n.peers.Conn,
 		Coordinator: n.coordinator, Sweep: n.sweeper.SweepPages, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.logKeeper = replica.NewLogKeeper(n.replica)
@@ -345,15 +372,16 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.replayer = handoff.New(handoff.Config{Self: n.id.Incarnation, Fence: n.fence, Hints: n.hints, Peers: n.peers, Settle: n.coordinator.Settle, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{
-		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
+		Self: n.id.Incarnation, Pacer: &n.pacer, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Clock: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Settle: n.coordinator.Settle, CleanupTxns: n.coordinator.CleanupTxns,
 	})
 	n.copier = &copier.Service{Config: copier.Config{
 		Self: n.id.Incarnation, Topology: n.fence.Topology, Clock: n.clock, Coordinator: n.coordinator, Refresh: n.topologies.Refresh, Applied: n.topologies.Applied,
-		Connect: n.newClient, Dial: cfg.Seams.Dial, BytesPerSecond: cfg.MoveBytesPerSecond, Reads: n.replica.ClientReads, Usage: n.usage,
+		Connect: n.newClient, Dial: cfg.Seams.Dial, BytesPerSecond: cfg.MoveBytesPerSecond, Pacer: &n.pacer, Usage: n.usage,
+		Snapshots: n.snapshots, CheckSpace: n.checkSpaceForCopies,
 	}}
 	n.collector = antientropy.NewCollector(antientropy.CollectorConfig{
-		Self: n.id.Incarnation, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
+		Self: n.id.Incarnation, Pacer: &n.pacer, Fence: n.fence, Store: n.store, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Sync: n.repairer.Sync, Paused: n.repairer.Paused, MayCertify: n.copier.MayCertify,
 	})
 	n.links = clusterlink.New(clusterlink.Config{
@@ -362,7 +390,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Leader: adminv1.NewControlServiceClient(n.leader), Connect: n.newClient, Dial: cfg.Seams.Dial, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.filler = handoff.NewFiller(handoff.FillerConfig{
-		Self: n.id.Incarnation, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
+		Self: n.id.Incarnation, Pacer: &n.pacer, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
 		Applied: n.peers.Applied, Changed: n.topologies.Changed, BytesPerSecond: cfg.MoveBytesPerSecond, CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes, Load: n.load, ObserveTimestamp: n.clock.ObserveTimestamp,
 		Now: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Log: n.replica.Log,
 		Cores: n.process.Limits.Load().Cores,
@@ -438,7 +466,11 @@ func (n *Node) startGossip() error {
 
 func (n *Node) meta() gossip.Meta {
 	s, _ := n.state()
-	return gossip.Meta{Incarnation: n.id.Incarnation, Epoch: n.fence.Topology().Epoch, State: byte(s), Full: n.store.Disk.RefusesRecords() != ""}
+	slow := n.slow.State()
+	return gossip.Meta{
+		Incarnation: n.id.Incarnation, Epoch: n.fence.Topology().Epoch, State: byte(s), Full: n.store.Disk.RefusesRecords() != "",
+		Disk: slow.Disk.Level, Network: slow.Network.Level, Low: n.disk.Load().Low(),
+	}
 }
 
 // announce sends the state of the node to the others by gossip.
@@ -458,8 +490,9 @@ func (n *Node) startServer() {
 	kvv1.RegisterFeedServiceServer(n.server, n.feed)
 	replicav1.RegisterClusterLinkServiceServer(n.server, n.links)
 	replicav1.RegisterReplicaServiceServer(n.server, replicaService{node: n})
+	replicav1.RegisterImageServiceServer(n.server, n.images)
 	if n.cfg.role() == topology.Reporting {
-		kvv1.RegisterReportServiceServer(n.server, reporting.NewService(n.leases, n.copies))
+		kvv1.RegisterReportServiceServer(n.server, reporting.NewService(n.leases, n.copies, n.snapshots, n.coordinator.ReadWhole))
 	}
 	topologyv1.RegisterTopologyServiceServer(n.server, topologyService{node: n})
 	adminv1.RegisterAccessServiceServer(n.server, n.guard.Service())
@@ -471,7 +504,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterBackupServiceServer(n.server, &backupjob.Service{Config: backupjob.Config{
 		Name: n.cfg.Name, DataDir: n.cfg.DataDir, KeyFile: n.cfg.BackupKeyFile, BytesPerSecond: n.cfg.MoveBytesPerSecond, Store: n.store, Fence: n.fence,
 		Refresh: n.topologies.Refresh, OpenTarget: n.cfg.Seams.Backups, Connect: n.newClient, Logger: n.cfg.Logger,
-		Leader: adminv1.NewControlServiceClient(n.leader), BufferBytes: n.cfg.bufferBytes(),
+		BufferBytes: n.cfg.bufferBytes(),
 	}})
 	adminv1.RegisterCopierServiceServer(n.server, n.copier)
 	adminv1.RegisterRecoveryServiceServer(n.server, recoveryService{node: n})
@@ -525,6 +558,9 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.scrubber.Run(run) })
 	n.workers.Go(func() { n.scrubber.Repair(run) })
 	voter(func(ctx context.Context) error { n.quota.Run(ctx); return nil })
+	voter(n.completeOverdue)
+	n.workers.Go(func() { n.sweepImages(run) })
+	n.workers.Go(func() { n.images.Backfill(run, n.topologies.Applied, n.cfg.Logger) })
 	voter(n.collector.Run)
 	voter(n.links.Run)
 	voter(n.filler.Run)
@@ -539,6 +575,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.topologies.Persist(run) })
 	n.workers.Go(func() { n.process.Run(run, n.everySecond) })
 	n.workers.Go(func() { n.watchDisk(run) })
+	n.workers.Go(func() { n.slow.Run(run) })
 	n.workers.Go(func() { n.sizeCaches(run) })
 	n.workers.Go(func() { n.keepRegistered(run) })
 	n.workers.Go(func() { n.reachMinVersion(run) })
@@ -620,6 +657,8 @@ func (n *Node) Stop() {
 		// No requests come from here on. Links are closed first, then what they call, then the disk.
 		if n.coordinator != nil {
 			n.feed.Close()
+			n.snapshots.Close()
+			n.images.Close()
 			n.coordinator.Close()
 			if n.endHints != nil {
 				n.endHints() // what the last writes left undone is kept by now
@@ -643,7 +682,7 @@ func (n *Node) drain() {
 	n.announce()
 	ctx, cancel := context.WithTimeout(context.Background(), n.cfg.DrainTimeout)
 	defer cancel()
-	if err := n.coordinator.Drain(ctx); err != nil {
+	if err := n.coordinator.Admission.Drain(ctx); err != nil {
 		n.cfg.Logger.Warn("stopping before every request was served", "err", err)
 	}
 	n.gossip.Leave(time.Second) // best effort: the others notice anyway

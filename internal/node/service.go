@@ -145,7 +145,7 @@ func (s kvService) serveLocal(ctx context.Context, c *kvv1.SessionCall, reply fu
 func (s kvService) serveKey(ctx context.Context, a arrival, c *kvv1.SessionCall, reply func(*kvv1.SessionReply)) bool {
 	now := time.Now()
 	waited, deadline := s.waited(now, a, c)
-	s.Coordinator.Waited(now, waited)
+	s.Admission.Waited(now, waited)
 	limits := coordinator.Limits{Arrived: now, Deadline: deadline, StartBy: s.startBy(c), Waited: waited}
 	switch r := c.GetRequest().(type) {
 	case *kvv1.SessionCall_Get:
@@ -198,7 +198,7 @@ func replyTo(c *kvv1.SessionCall, r *kvv1.SessionReply, err error) *kvv1.Session
 // shedLoad refuses the requests of a frame that exceed the node's limit, before they cost anything, and returns
 // the others.
 func (s kvService) shedLoad(a arrival, calls []*kvv1.SessionCall, reply func(*kvv1.SessionReply)) []*kvv1.SessionCall {
-	free := s.Coordinator.Free()
+	free := s.Admission.Free()
 	if len(calls) <= free {
 		return calls
 	}
@@ -212,7 +212,7 @@ func (s kvService) shedLoad(a arrival, calls []*kvv1.SessionCall, reply func(*kv
 	}
 	if len(refused) > 0 {
 		waited, _ := s.waited(time.Now(), a, refused[0])
-		err := kverror.AsError(s.Coordinator.Full(len(refused), waited)).Proto() // one for all: they are to cost little
+		err := kverror.AsError(s.Admission.Full(len(refused), waited)).Proto() // one for all: they are to cost little
 		for _, c := range refused {
 			reply(&kvv1.SessionReply{Id: c.GetId(), Error: err})
 		}
@@ -223,7 +223,7 @@ func (s kvService) shedLoad(a arrival, calls []*kvv1.SessionCall, reply func(*kv
 func (s kvService) serve(ctx context.Context, a arrival, c *kvv1.SessionCall) *kvv1.SessionReply {
 	now := time.Now()
 	waited, deadline := s.waited(now, a, c)
-	s.Coordinator.Waited(now, waited)
+	s.Admission.Waited(now, waited)
 	if !deadline.IsZero() {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline)
@@ -238,7 +238,7 @@ func (s kvService) serve(ctx context.Context, a arrival, c *kvv1.SessionCall) *k
 		reply.Response = m
 	case *kvv1.SessionCall_Restore:
 		m := &kvv1.SessionReply_Restore{}
-		m.Restore, err = s.Coordinator.Restore(ctx, r.Restore)
+		m.Restore, err = s.Restore(ctx, r.Restore)
 		reply.Response = m
 	case *kvv1.SessionCall_Redis:
 		m := &kvv1.SessionReply_Redis{}
@@ -247,6 +247,10 @@ func (s kvService) serve(ctx context.Context, a arrival, c *kvv1.SessionCall) *k
 	case *kvv1.SessionCall_Scan:
 		m := &kvv1.SessionReply_Scan{}
 		m.Scan, err = s.Coordinator.Scan(ctx, r.Scan)
+		reply.Response = m
+	case *kvv1.SessionCall_Snapshot:
+		m := &kvv1.SessionReply_Snapshot{}
+		m.Snapshot, err = s.Coordinator.Snapshot(ctx, r.Snapshot)
 		reply.Response = m
 	case *kvv1.SessionCall_Trace:
 		m := &kvv1.SessionReply_Trace{}
@@ -379,7 +383,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 	known, sent := r.GetKnownEpoch(), map[uint64]*topologyv1.NodeHealth{}
 	tick := time.Tick(watchInterval)
 	for {
-		changed := s.node.topologies.Changed()
+		changed, healthChanged := s.node.topologies.Changed(), s.node.healthChanged()
 		t := s.node.fence.Topology()
 		resp := &topologyv1.WatchTopologyResponse{Health: topology.HealthChanges(sent, s.node.healthOf(t)), WallMs: uint64(s.node.clock.Wall())}
 		var err error
@@ -396,7 +400,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 		case <-s.node.stopping:
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonStopping, "the node is stopping")
 		case <-changed:
-		case <-s.node.healthChanged():
+		case <-healthChanged:
 		case <-tick:
 		}
 	}

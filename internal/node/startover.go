@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -110,7 +111,7 @@ func (n *Node) discardIfRemoved() error {
 	if _, err := n.setAside(); err != nil {
 		return fmt.Errorf("cannot empty the data directory: %w", err)
 	}
-	if err := storage.ForgetAside(n.cfg.Seams.FS, n.cfg.DataDir); err != nil {
+	if err := pebbledir.ForgetAside(n.cfg.Seams.FS, n.cfg.DataDir); err != nil {
 		return fmt.Errorf("cannot empty the data directory: %w", err)
 	}
 	n.cfg.Logger.Warn("this node was removed and other nodes have its records: it has emptied its data directory, and joins again", "incarnation", old)

@@ -104,7 +104,8 @@ func (n *Node) status() *adminv1.NodeStatus {
 	disk := n.disk.Load()
 	s := &adminv1.NodeStatus{
 		Incarnation: n.id.Incarnation, Name: n.cfg.Name, State: state, Reason: reason, Epoch: epoch,
-		CpuUtilization: n.process.CPU(), MemoryBytes: n.process.MemoryBytes.Load(), DiskUsedBytes: disk.used, DiskAvailableBytes: disk.available,
+		CpuUtilization: n.process.CPU(), MemoryBytes: n.process.MemoryBytes.Load(), DiskUsedBytes: disk.Used, DiskAvailableBytes: disk.Available,
+		DiskReserveBytes: disk.Reserve, DiskLowForMs: uint64(disk.LowFor.Milliseconds()),
 		Get: operationStats(gets), Put: operationStats(puts), Scan: operationStats(scans),
 		ClockOffsetMs: offset.Milliseconds(), ClockOpinions: uint32(opinions), ClockOk: n.clock.MayCoordinate() == nil,
 		ClockLeadMs: n.clock.LeadOfWall(), ClockProblem: n.clock.Problem(),
@@ -116,6 +117,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(n.cfg.Seams.version()), Links: n.links.Supervised(),
 		Troubled: n.troubled(),
 	}
+	n.addSlowness(s)
 	for namespace, bytes := range n.partitions.Large() {
 		s.LargePartitions = append(s.LargePartitions, &adminv1.PartitionSize{NamespaceId: namespace, Bytes: bytes})
 	}
@@ -172,7 +174,7 @@ func operationStats(s coordinator.Snapshot) *adminv1.OperationStats {
 func (n *Node) healthOf(t *topology.Topology) []*topologyv1.NodeHealth {
 	out := make([]*topologyv1.NodeHealth, 0, len(t.Nodes))
 	for i := range t.Nodes {
-		h := &topologyv1.NodeHealth{Incarnation: t.Nodes[i].Incarnation, State: topologyv1.NodeHealth_STATE_HEALTHY}
+		h := &topologyv1.NodeHealth{Incarnation: t.Nodes[i].Incarnation, State: topologyv1.NodeHealth_STATE_HEALTHY, Slow: n.peers.Slow(t.Nodes[i].Incarnation)}
 		if why := n.peers.DownReason(t.Nodes[i].Incarnation); why != "" {
 			h.State, h.Reason = topologyv1.NodeHealth_STATE_UNHEALTHY, why
 		}
@@ -184,17 +186,20 @@ func (n *Node) healthOf(t *topology.Topology) []*topologyv1.NodeHealth {
 	return out
 }
 
-// detectHealthChanges wakes watchers when a peer has died or come back.
+// peerHealth is what watchers are woken for.
+type peerHealth struct{ alive, slow bool }
+
+// detectHealthChanges wakes watchers when a node has died or come back, or has become slow or quick.
 func (n *Node) detectHealthChanges() {
-	alive := map[uint64]bool{}
+	health := map[uint64]peerHealth{}
 	changed := false
 	n.watched.Lock()
 	defer n.watched.Unlock()
 	for _, p := range n.fence.Topology().Nodes {
-		alive[p.Incarnation] = n.peers.DownReason(p.Incarnation) == ""
-		changed = changed || alive[p.Incarnation] != n.watched.alive[p.Incarnation]
+		health[p.Incarnation] = peerHealth{alive: n.peers.DownReason(p.Incarnation) == "", slow: n.peers.Slow(p.Incarnation)}
+		changed = changed || health[p.Incarnation] != n.watched.health[p.Incarnation]
 	}
-	n.watched.alive = alive
+	n.watched.health = health
 	if changed {
 		close(n.watched.changed)
 		n.watched.changed = make(chan struct{})

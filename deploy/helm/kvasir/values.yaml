@@ -69,7 +69,7 @@ nodes:
   settings: {}
 
 orchestrators:
-  # 1, 3 or 5. It cannot be changed after the installation.
+  # 1, 3 or 5. To change it after the installation, follow docs/operate/orchestrators.md.
   replicas: 3
   # Cores that each orchestrator requests.
   cpu: 0.1

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/parquet-go/parquet-go"
@@ -32,44 +34,63 @@ type Config struct {
 	// RowGroupBytes is the size of a row group in bytes of keys and values. The writer keeps a row group in memory,
 	// compressed. Default 32 MiB. A file has at most 32767 row groups.
 	RowGroupBytes int
+	// Fields, if not nil, get columns of their own. They must have seen the values of all rows.
+	Fields *Fields
 }
 
 const (
 	defaultRowGroupBytes = 32 << 20
 	// With larger pages than the default of parquet-go, there are fewer to remember until the footer is written.
 	pageBytes = 1 << 20
+	// allPagesBytes is for the pages that are being filled, one for each column.
+	allPagesBytes = 32 << 20
 	// rowOverheadBytes is what a row needs in addition to its key and value.
 	rowOverheadBytes = 16
 )
-
-// columns are the columns of a file. The tags here and in Config.schema set their compression, zstd.
-type columns struct {
-	Key     []byte `parquet:"key,zstd"`
-	Value   []byte `parquet:"value,zstd"`
-	Written int64  `parquet:"written,timestamp(millisecond),delta,zstd"`
-	Expires *int64 `parquet:"expires,timestamp(millisecond),zstd"`
-}
 
 // plainValues is in the metadata of a file in which no value is the label of a collection. Files of older versions may have labels.
 const plainValues = "kvasir.plain_values"
 
 const optionalPresent = 1 // the definition level of a value that is not null
 
+// recordColumns are the first columns of every file.
+var recordColumns = []string{"key", "value", "written", "expires"}
+
 func (c Config) schema() *parquet.Schema {
-	var options []parquet.SchemaOption
-	if c.KeyText {
-		options = append(options, parquet.StructTag(`parquet:"key,string,zstd"`, "Key"))
+	bytesOrText := map[bool]parquet.Node{false: parquet.Leaf(parquet.ByteArrayType), true: parquet.String()}
+	columns := orderedGroup{Group: parquet.Group{
+		"key":     bytesOrText[c.KeyText],
+		"value":   bytesOrText[c.ValueText],
+		"written": parquet.Encoded(parquet.Timestamp(parquet.Millisecond), &parquet.DeltaBinaryPacked),
+		"expires": parquet.Optional(parquet.Timestamp(parquet.Millisecond)),
+	}, order: slices.Clone(recordColumns)}
+	for _, f := range c.Fields.all() {
+		columns.Group[f.column] = parquet.Optional(f.node())
+		columns.order = append(columns.order, f.column)
 	}
-	if c.ValueText {
-		options = append(options, parquet.StructTag(`parquet:"value,string,zstd"`, "Value"))
+	return parquet.NewSchema("columns", columns)
+}
+
+// orderedGroup is a group whose columns are not sorted by their names.
+type orderedGroup struct {
+	parquet.Group
+	order []string
+}
+
+func (g orderedGroup) Fields() []parquet.Field {
+	sorted := g.Group.Fields()
+	fields := make([]parquet.Field, len(g.order))
+	for i, name := range g.order {
+		at, _ := slices.BinarySearchFunc(sorted, name, func(f parquet.Field, name string) int { return strings.Compare(f.Name(), name) })
+		fields[i] = sorted[at]
 	}
-	return parquet.SchemaOf(columns{}, options...)
+	return fields
 }
 
 // Writer writes a file. It is not safe for concurrent use.
 type Writer struct {
 	cfg       Config
-	out       *parquet.GenericWriter[columns]
+	out       *parquet.GenericWriter[any]
 	rows      [1]parquet.Row
 	groupSize int // bytes since the last row group ended
 }
@@ -79,8 +100,9 @@ func NewWriter(w io.Writer, cfg Config) *Writer {
 	if cfg.RowGroupBytes <= 0 {
 		cfg.RowGroupBytes = defaultRowGroupBytes
 	}
-	out := parquet.NewGenericWriter[columns](w, cfg.schema(),
-		parquet.PageBufferSize(pageBytes),
+	out := parquet.NewGenericWriter[any](w, cfg.schema(),
+		parquet.Compression(&parquet.Zstd),
+		parquet.PageBufferSize(min(pageBytes, allPagesBytes/(len(recordColumns)+len(cfg.Fields.all())))),
 		parquet.SkipPageBounds("value"),
 		parquet.KeyValueMetadata(plainValues, "true"),
 		parquet.CreatedBy("kvasir", "", ""),
@@ -91,7 +113,7 @@ func NewWriter(w io.Writer, cfg Config) *Writer {
 // Write appends a row, whose bytes are copied. After ErrNotText the next row can be written; after any other error
 // the file is useless.
 func (w *Writer) Write(r Row) error {
-	if err := w.check(r); err != nil {
+	if err := w.cfg.Check(r); err != nil {
 		return err
 	}
 	expires := parquet.NullValue().Level(0, 0, 3)
@@ -104,6 +126,7 @@ func (w *Writer) Write(r Row) error {
 		parquet.Int64Value(r.WrittenMillis).Level(0, 0, 2),
 		expires,
 	)
+	w.rows[0] = w.cfg.Fields.appendCells(w.rows[0], r.Value)
 	if _, err := w.out.WriteRows(w.rows[:]); err != nil {
 		return fmt.Errorf("cannot write a parquet row: %w", err)
 	}
@@ -117,11 +140,12 @@ func (w *Writer) Write(r Row) error {
 	return nil
 }
 
-func (w *Writer) check(r Row) error {
-	if w.cfg.KeyText && !utf8.Valid(r.Key) {
+// Check returns ErrNotText for a row that does not fit the columns.
+func (c Config) Check(r Row) error {
+	if c.KeyText && !utf8.Valid(r.Key) {
 		return fmt.Errorf("the key is %w", ErrNotText)
 	}
-	if w.cfg.ValueText && !utf8.Valid(r.Value) {
+	if c.ValueText && !utf8.Valid(r.Value) {
 		return fmt.Errorf("the value is %w", ErrNotText)
 	}
 	return nil

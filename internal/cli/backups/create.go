@@ -47,7 +47,7 @@ does not send again what is there.`,
 			if err != nil {
 				return err
 			}
-			source := &backup.Cluster{Topology: t, Latest: cluster.Topology, Leader: cluster.Leader(), Rate: rate, Reachable: reachable}
+			source := &backup.Cluster{Topology: t, Latest: cluster.Topology, Rate: rate, Reachable: reachable}
 			chosen := strings.FieldsFunc(names, func(r rune) bool { return r == ',' })
 			namespaces, err := backedUp(source, chosen)
 			if err != nil {

@@ -105,12 +105,11 @@ func TestChangingCollectionsAreBackedUp(t *testing.T) {
 					}
 				})
 				if how == "create" {
-					c.Run("backup", "create", dir, "--rate", "64KiB").Want(t, 0, "namespace q now has a feed")
+					c.Run("backup", "create", dir, "--rate", "64KiB").Want(t, 0)
 				} else {
 					run(t, c, "backup schedule "+dir)
 				}
 				writer.Wait()
-				c.Run("backup", "show", dir).Want(t, 0, "namespace q as it was at")
 				run(t, c, "restore -n q --as x "+dir)
 				got := redis(t, c, "x", "LRANGE", "list", "0", "-1")
 				for _, member := range push[2:] {

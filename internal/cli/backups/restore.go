@@ -360,6 +360,9 @@ func (r *restore) restoreNamespace(ctx context.Context, name string) error {
 	}
 	partial, order, continues := r.partial(t, name, kind.Rule.Groups())
 	if t.Namespace(partial) == nil {
+		if err := r.checkSpace(ctx, int(settings.GetN())); err != nil {
+			return err
+		}
 		_, err := r.cluster.Leader().CreateNamespace(ctx, &adminv1.CreateNamespaceRequest{Name: partial, Settings: settings})
 		if err != nil && kverror.AsError(err).Reason != "NAMESPACE_EXISTS" { // the same restore, started twice, creates it once
 			return err

@@ -133,7 +133,7 @@ func checkNew(ctx context.Context, cluster *connect.Connection, t *topology.Topo
 				return err
 			}
 			defer c.Close()
-			for rec, err := range c.Scan(ctx, client.Range{Limit: 1}, client.Namespace(ns.Name)) {
+			for rec, err := range c.Scan(ctx, client.Range{Limit: 1}, client.Namespace(ns.Name), client.NoSnapshot()) {
 				if err != nil {
 					return err
 				}
@@ -238,7 +238,7 @@ func (r *restore) dropReplaced(ctx context.Context, id uint32, was string) error
 		return err
 	}
 	defer c.Close()
-	for rec, err := range c.Scan(ctx, client.Range{Limit: 1}, client.Namespace(name), client.R("all")) {
+	for rec, err := range c.Scan(ctx, client.Range{Limit: 1}, client.Namespace(name), client.R("all"), client.NoSnapshot()) {
 		if err != nil {
 			return keep("it cannot be read: %s: %s", unless, err)
 		}

@@ -228,6 +228,10 @@ func turnFeedsOn(ctx context.Context, term *terminal.Terminal, cluster *connect.
 		if backup.HasMoments(&ns) || backup.Unfinished(ns.Name) || slices.Contains(except, ns.Name) {
 			continue
 		}
+		if ns.HasStandbyView() {
+			term.Sayf("namespace %s is a standby, so it gets backups but no archive of changes: archive its primary", ns.Name)
+			continue
+		}
 		if changed, err := backup.TurnFeedOn(ctx, cluster.Leader(), &ns, topology.ArchiveFeed); err != nil {
 			failures = errors.Join(failures, fmt.Errorf("the schedule is set, but does not archive namespace %s: %w", ns.Name, err))
 		} else {

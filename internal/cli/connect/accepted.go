@@ -99,6 +99,10 @@ func describeChange(request any) string {
 		return "change users, roles or revoked certificates"
 	case *adminv1.HoldBackRequest:
 		return fmt.Sprintf("change whether node #%d is drained", r.GetIncarnation())
+	case *adminv1.AddOrchestratorRequest:
+		return "add the orchestrator at " + r.GetAddress()
+	case *adminv1.RemoveOrchestratorRequest:
+		return "remove orchestrator " + r.GetName()
 	case *adminv1.AcceptLossRequest:
 		return "accept the loss of data"
 	}

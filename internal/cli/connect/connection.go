@@ -333,6 +333,7 @@ func (c *Connection) Topology(ctx context.Context) (*topology.Topology, error) {
 	t, err := topology.FromProto(resp.GetTopology())
 	if err == nil {
 		c.ClusterID = t.ClusterID
+		c.learnOrchestrators(resp.GetTopology())
 	}
 	return t, err
 }

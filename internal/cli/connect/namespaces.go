@@ -16,7 +16,7 @@ func (c *Connection) IsEmpty(ctx context.Context, namespace string) bool {
 		return false
 	}
 	defer db.Close()
-	for range db.Scan(ctx, client.Range{Limit: 1, KeysOnly: true}, client.Namespace(namespace)) {
+	for range db.Scan(ctx, client.Range{Limit: 1, KeysOnly: true}, client.Namespace(namespace), client.NoSnapshot()) {
 		return false // a record, or an error
 	}
 	return true

@@ -18,6 +18,7 @@ func Fetch(ctx context.Context, c *Connection) (*view.Cluster, error) {
 		return nil, err
 	}
 	c.ClusterID = resp.GetTopology().GetClusterId()
+	c.learnOrchestrators(resp.GetTopology())
 	return view.ClusterOf(resp)
 }
 

@@ -136,7 +136,9 @@ func TestRestoresIntoANewCluster(t *testing.T) {
 func TestTheLargestMemberIsRestored(t *testing.T) {
 	slow.Test(t)
 	dir, line := t.TempDir(), `{"key":"z","type":"zset","members":[["`+strings.Repeat("v", topology.HardMaxValue)+`",1]]}`
-	clitest.Simulate(t, fresh(1), func(t *testing.T, c *clitest.Cluster) {
+	cfg := fresh(1)
+	cfg.DiskBytes = 1 << 30 // a restore has to fit
+	clitest.Simulate(t, cfg, func(t *testing.T, c *clitest.Cluster) {
 		run(t, c, "import -n redis --format jsonl "+clitest.File(t, line), "backup create "+dir, "restore -n redis --as copy "+dir)
 		if got := c.Run("export", "-n", "copy", "--format", "jsonl").Want(t, 0).Stdout; !strings.Contains(got, strings.Repeat("v", topology.HardMaxValue)) {
 			t.Errorf("the restored sorted set is %.100q", got)

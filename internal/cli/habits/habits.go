@@ -46,7 +46,7 @@ var Known = func() map[string]Habit {
 		{"to store many values", "import FILE", []string{"mset", "load"}},
 		{"to write records to a file", "export", []string{"dump", "save"}},
 		{"to restore a backup", "restore TARGET", []string{"snapshot restore"}},
-		{"to make a backup", "backup create TARGET", []string{"snapshot", "snapshot save"}},
+		{"to make a backup", "backup create TARGET", []string{"snapshot save"}},
 		{"to select, count and sum records", "report aggregate", []string{"sql", "query", "select"}},
 		{"kvctl has no prompt of its own; to complete its commands in your shell", "completion bash", []string{"shell", "repl"}},
 		{"to count the records of a namespace that has copies for reports", "report count", []string{"count", "dbsize"}},

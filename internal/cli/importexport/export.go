@@ -14,13 +14,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/bulk/parquet"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/reports"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
@@ -43,6 +44,9 @@ type exportFlags struct {
 	dropExpiries bool
 	// parquet is set for that format, text if it has columns of text.
 	parquet, text bool
+	// fields is set if a Parquet file has columns for the fields of JSON objects.
+	fields bool
+	filter reports.Filter
 	// reporting is set if the records come from the reporting nodes.
 	reporting bool
 	// usuallyExpire is set if the namespace has a default time to live.
@@ -82,9 +86,17 @@ jsonl (expires_at) and parquet (expires) include the time at which a record expi
 with --expires. If a table leaves such times out, the exit code is 1, unless --expires=false is
 given. --timeout applies to each request (default 30s).
 
---from reporting reads the reporting nodes, so the export does not slow down reads and writes. The
-rows of each node belong to one snapshot, and include every write that was acknowledged before (see
-kvctl report).
+parquet has the columns key, value, written and expires, and a typed column for each field of JSON
+objects. To find their types, the records pass through a temporary file. --fields=false leaves these
+columns out.
+
+--where selects records as in kvctl report, with or without reporting nodes.
+
+--from reporting reads the reporting nodes, so the export does not slow down reads and writes. See
+kvctl report.
+
+The export of a conditional namespace is a snapshot, with whole transactions and every write that
+was acknowledged before. It prints the timestamp, which further reads can name with --snapshot.
 
 With an address as in kvctl import, the keys are written into that Redis, with their databases,
 types and expiries. --follow keeps it equal to the namespace: to switch, stop the writers and press
@@ -95,6 +107,7 @@ Ctrl-C. Each change copies its whole key.`,
   kvctl export --format csv --key-column email --header "$(head -1 people.csv)"
   kvctl export --format jsonl -n archive --prefix 2026/ | gzip > archive.jsonl.gz
   kvctl export --from reporting --format parquet -n orders > orders.parquet
+  kvctl export --format parquet -n orders --where 'month(created) == 2026-01' > january.parquet
   kvctl export redis://localhost:6379 -n redis --replace --follow`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch i := slices.IndexFunc(forRows, cmd.Flags().Changed); {
@@ -122,6 +135,7 @@ Ctrl-C. Each change copies its whole key.`,
 	}
 	f.AddNamespace(cmd)
 	f.AddRead(cmd)
+	f.AddSnapshots(cmd)
 	l := cmd.Flags()
 	l.StringVar(&format, "format", "",
 		"tsv, csv, jsonl or parquet (default: the columns that were imported, as csv, or as tsv if tabs separated them)")
@@ -133,7 +147,9 @@ Ctrl-C. Each change copies its whole key.`,
 		"(default: depends on --header and --key-column)")
 	l.BoolVar(&f.expires, "expires", false, "with csv: add a column with the time at which each record expires; false: csv and tsv may leave it out")
 	l.BoolVar(&f.text, "text", false, "with parquet: columns of text instead of bytes; records that are not UTF-8 are refused")
+	l.BoolVar(&f.fields, "fields", true, "with parquet: add a typed column for each field of JSON objects")
 	l.StringVar(&f.Prefix, "prefix", "", "only keys that begin with this")
+	f.AddWhere(cmd)
 	f.AddStaleness(cmd)
 	redis.add(cmd)
 	l.BoolVar(&redis.replace, "replace", false, "into a Redis: delete its other keys")
@@ -142,10 +158,13 @@ Ctrl-C. Each change copies its whole key.`,
 }
 
 // forRows are the flags that have no meaning for an export into a Redis.
-var forRows = strings.Fields("format from key-column header value-as expires verbatim text prefix max-staleness r read-repair")
+var forRows = strings.Fields("format from key-column header value-as expires verbatim text fields prefix where time-zone snapshot no-snapshot max-staleness r read-repair")
 
 // complete reads the flags that are words, and refuses flags that contradict each other.
-func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string) error {
+func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string) (err error) {
+	if f.filter, err = f.Filter(); err != nil {
+		return err
+	}
 	changed := cmd.Flags().Changed
 	f.parquet, f.reporting = format == "parquet", from == "reporting"
 	f.dropExpiries = changed("expires") && !f.expires
@@ -162,6 +181,8 @@ func (f *exportFlags) complete(cmd *cobra.Command, format, from, valueAs string)
 		return terminal.Usagef("--verbatim needs --format csv or tsv")
 	case !f.parquet && f.text:
 		return terminal.Usagef("--text needs --format parquet")
+	case !f.parquet && changed("fields"):
+		return terminal.Usagef("--fields needs --format parquet")
 	case format != "csv" && format != "" && (valueAs != "" || f.expires):
 		return terminal.Usagef("--value-as and --expires need --format csv")
 	case valueAs != "" && valueAs != "text" && valueAs != "row":
@@ -194,7 +215,7 @@ type refusal struct{ error }
 func exportTo(term *terminal.Terminal, cmd *cobra.Command, f *exportFlags) (destination, error) {
 	w := bufio.NewWriterSize(term.Stdout, 256<<10)
 	if f.parquet {
-		return &parquetFile{parquet.NewWriter(w, parquet.Config{KeyText: f.text, ValueText: f.text}), w}, nil
+		return newParquetFile(w, f), nil
 	}
 	changed := cmd.Flags().Changed
 	switch {
@@ -326,31 +347,14 @@ func (r *rowsFile) remark() string {
 
 func (r *rowsFile) end(bool) error { return r.w.Flush() }
 
-// parquetFile writes records as Parquet.
-type parquetFile struct {
-	p *parquet.Writer
-	w *bufio.Writer
-}
-
-func (f *parquetFile) add(rec client.Record) error {
-	row := parquet.Row{Key: rec.Key, Value: rec.Value, WrittenMillis: rec.Version.Time().UnixMilli()}
-	if !rec.ExpiresAt.IsZero() {
-		row.ExpiresMillis = rec.ExpiresAt.UnixMilli()
+// takesSnapshot reports whether an export from the data nodes has to take a snapshot. The scan would do so, too, but would not keep it for
+// the members of collections.
+func (f *exportFlags) takesSnapshot(t *topology.Topology, ns *topology.Namespace) bool {
+	if ns == nil || t.CheckSnapshots(ns) != nil || f.reporting || f.Snapshot != 0 || f.NoSnapshot {
+		return false
 	}
-	err := f.p.Write(row)
-	if errors.Is(err, parquet.ErrNotText) {
-		return refusal{err}
-	}
-	return err
-}
-
-func (f *parquetFile) remark() string { return "" }
-
-func (f *parquetFile) end(complete bool) error {
-	if !complete {
-		return nil
-	}
-	return errors.Join(f.p.Close(), f.w.Flush())
+	asked, _ := quorum.Parse(f.R) // the flag has checked it
+	return asked.Or(ns.R).Need(ns.N) >= quorum.Majority.Need(ns.N)
 }
 
 // export writes the records of a namespace.
@@ -364,24 +368,28 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	if err != nil {
 		return err
 	}
-	if ns := t.Namespace(f.Namespace); ns != nil {
-		f.usuallyExpire = ns.TTL > 0
+	ns := t.Namespace(f.Namespace)
+	f.usuallyExpire = ns != nil && ns.TTL > 0
+	if f.takesSnapshot(t, ns) {
+		if f.Snapshot, err = c.Snapshot(ctx, 0, f.Options()...); err != nil {
+			return err
+		}
 	}
 	var records iter.Seq2[client.Record, error]
 	stats := client.ReportStats{InSync: true}
 	if f.reporting {
 		r := f.Report()
-		r.Progress = func(s client.ReportStats) { stats = s }
+		r.Progress = func(s client.ReportStats) { stats, f.Snapshot = s, s.Snapshot }
 		records = c.ReportRows(ctx, r, client.RowOptions{}, f.Options()...)
 	} else {
-		records = c.Scan(ctx, client.Range{Prefix: []byte(f.Prefix)}, f.Options()...)
+		records = f.filter.Apply(c.Scan(ctx, f.filter.Range(), f.Options()...))
 	}
 	file, isText := out.(*rowsFile)
 	if isText && (f.columns || len(file.table.Names) > 2) {
 		records = file.shaped(records)
 	}
 	out = withMembers{
-		out, func(key []byte) (dump.Key, error) { return dump.Open(ctx, c, f.Namespace, key) },
+		out, func(key []byte) (dump.Key, error) { return dump.Open(ctx, c, f.Namespace, key, f.Snapshot) },
 		func(key []byte) (client.Value, error) { return c.Get(ctx, key, f.Options()...) },
 	}
 	p := terminal.StartProgress(term.Stderr, term.StderrIsTerminal && !term.StdoutIsTerminal, "exporting", 0)
@@ -417,7 +425,8 @@ func exportRecords(ctx context.Context, term *terminal.Terminal, cluster *connec
 	if remark := out.remark(); remark != "" {
 		term.Warn("%s", remark)
 	}
-	reports.WarnStale(term, stats)
+	stats.Snapshot = f.Snapshot
+	reports.Describe(term, stats)
 	switch {
 	case err != nil:
 		return fmt.Errorf("the export ended early: %w", err)

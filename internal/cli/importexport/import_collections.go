@@ -57,7 +57,7 @@ func (l *lane) offsetOf(ctx context.Context, it item, members []dump.Member) (in
 	case !begun && it.Offset == 0:
 		return 0, dump.Refusal("it continues a row that is missing" + remedy)
 	case !begun:
-		key, err := dump.Open(ctx, l.im.client, l.im.namespace, it.Key)
+		key, err := dump.Open(ctx, l.im.client, l.im.namespace, it.Key, 0)
 		if err == nil {
 			have, err = storedBefore(key, members)
 		}

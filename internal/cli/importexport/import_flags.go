@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/sys/timezone"
 )
 
 // importFlags say how to read the file of an import.
@@ -50,7 +51,7 @@ func (f *importFlags) add(cmd *cobra.Command) {
 	l.Var(terminal.CountFlag(&f.sortDigits, 0, 38), "sort-digits", "length to which zeros fill a numeric sort key of DynamoDB, so that scans keep its order")
 	l.Var(terminal.TTLFlag(&f.leaseTTL), "lease-ttl",
 		"time to live of etcd's keys with a lease, whose end etcdctl does not write: 60s, 12h, or never")
-	l.Var(terminal.Parsed(&f.zone, "zone", parseZone), "time-zone",
+	l.Var(terminal.Parsed(&f.zone, "zone", timezone.Load), "time-zone",
 		"time zone of expiries in parquet that come without one: UTC, +02:00, Europe/Berlin")
 	l.Var(terminal.Parsed(&f.separator, "character", rows.ParseSeparator), "separator",
 		"character between the columns, such as ; or tab (default: detected)")
@@ -72,18 +73,6 @@ func (f *importFlags) add(cmd *cobra.Command) {
 	l.BoolVar(&f.partial, "partial", false, "only warn if the import is known to be incomplete; refused rows still give exit code 1")
 	l.StringVar(&f.sheet, "sheet", "", "sheet of an Excel workbook (default: the only one with rows)")
 	l.Var(terminal.CountFlag(&f.skipLines, 0, 1<<20), "skip-lines", "number of lines to skip before the table")
-}
-
-// parseZone reads a time zone: its name, or the difference to UTC.
-func parseZone(s string) (*time.Location, error) {
-	if at, err := time.Parse("-07:00", s); err == nil {
-		_, offset := at.Zone()
-		return time.FixedZone(s, offset), nil
-	}
-	if zone, err := time.LoadLocation(s); err == nil && s != "" {
-		return zone, nil
-	}
-	return nil, errors.New("want a name that this machine knows, such as Europe/Berlin, or a difference to UTC such as +02:00")
 }
 
 // check refuses flags that contradict each other.

@@ -122,7 +122,7 @@ func testImportAsksForTheTimeZone(t *testing.T, f *clitest.Cluster) {
 	}
 	in := clitest.File(t, out.String())
 	f.Run("import", in).Want(t, 2, "nothing was stored", "--time-zone")
-	f.Run("import", in, "--time-zone", "Atlantis").Want(t, 2, "want a name that this machine knows")
+	f.Run("import", in, "--time-zone", "Atlantis").Want(t, 2, "want the name of a time zone")
 	f.Run("import", clitest.File(t, "a,1\n"), "--time-zone", "UTC").Want(t, 2, "--time-zone needs a parquet file")
 	if got := f.Values("default"); len(got) > 0 {
 		t.Errorf("stored %q", got)

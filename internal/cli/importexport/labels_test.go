@@ -107,7 +107,9 @@ func TestALabelIsNeverImported(t *testing.T) {
 		}
 
 		clitest.Intercept(f, func(*kvv1.RedisRequest) error { redisIn(t, f, "r", []string{"set", "hash", "later"}); return nil })
-		f.Run("export", "-n", "r", "--format", "jsonl").Want(t, 0, `{"key":"hash","value":"later"}`)
+		f.Run("export", "-n", "r", "--format", "jsonl").Want(t, 0, `{"key":"hash","type":"hash","members":[["a","1"],["b","2"]]}`)
+		redisIn(t, f, "r", []string{"del", "hash"}, []string{"hset", "hash", "a", "1"})
+		f.Run("export", "-n", "r", "--format", "jsonl", "--no-snapshot").Want(t, 0, `{"key":"hash","value":"later"}`)
 	})
 }
 

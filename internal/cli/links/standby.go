@@ -113,6 +113,13 @@ func pairUp(ctx context.Context, term *terminal.Terminal, own, peer *side, names
 		return nil, own.named(errPaired(namespace, here))
 	case cmp.Or(theirs.GetPair().GetId(), id) != id, here.Role == topology.Unpaired && there.Role != topology.Unpaired && (there.Role != topology.Following || there.Generation > 0):
 		return nil, peer.named(errPaired(namespace, there))
+	}
+	if endOf(ours).Role == topology.Unpaired {
+		if err := checkStandbyFits(ctx, own, peer, namespace); err != nil {
+			return nil, err
+		}
+	}
+	switch there := endOf(theirs); {
 	case theirs == nil:
 		settings := view.SettingsLike(ours.GetNamespace())
 		settings.N, settings.WriteQuorum, settings.ReadQuorum, settings.ReportingPolicy, settings.ReportingCopies, settings.ReportingTimeoutMs = nil, nil, nil, nil, nil, nil

@@ -103,7 +103,7 @@ func clusterDocOf(v *view.Cluster) display.Object {
 func orchestratorDoc(o *adminv1.ObservedOrchestrator) display.Object {
 	st, state := o.GetStatus(), "unknown"
 	if o.GetReachable() {
-		state = cmp.Or(st.GetRaftState(), state)
+		state = cmp.Or(orchestratorState(o), state)
 	}
 	return display.Object{
 		"name", o.GetName(), "reachable", o.GetReachable(), "state", state, "leader", st.GetLeader(), "term", st.GetTerm(),
@@ -194,7 +194,7 @@ func orchestratorTable(v *view.Cluster) *display.Table {
 			tab.Add(o.GetName(), "does not answer")
 			continue
 		}
-		cells := []any{o.GetName(), st.GetRaftState(), st.GetTerm(), topology.EpochString(st.GetEpoch()), display.MillisText(st.GetUptimeMs())}
+		cells := []any{o.GetName(), orchestratorState(o), st.GetTerm(), topology.EpochString(st.GetEpoch()), display.MillisText(st.GetUptimeMs())}
 		if st.GetRaftState() != "leader" && st.GetLeader() != "" {
 			cells = append(cells, display.MillisText(st.GetLeaderContactMs())+" ago")
 		}

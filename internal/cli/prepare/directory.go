@@ -33,6 +33,7 @@ const (
 )
 
 const (
+	orchestratorPort              = "7390"
 	nodePort, redisPort, httpPort = "7400", "7404", "7405"
 	defaultName                   = "kvasir"
 	administrator                 = "admin"
@@ -45,6 +46,8 @@ type plan struct {
 	Name     string   `yaml:"name"`
 	Hosts    []string `yaml:"hosts"`
 	Founders int      `yaml:"founders"`
+	// Replacements are in the order in which they were prepared. A replaced host stays in Hosts, so that no name is used twice.
+	Replacements []replacement `yaml:"replacements,omitempty"`
 }
 
 // directory has the files of a cluster.
@@ -78,14 +81,6 @@ func (d *directory) nodeOf(host string) string {
 	return fmt.Sprint("node", slices.Index(d.Hosts, host)+1)
 }
 
-// orchestrators returns their hosts: three, or one.
-func (d *directory) orchestrators() []string {
-	if d.Founders < 3 {
-		return d.Hosts[:1]
-	}
-	return d.Hosts[:3]
-}
-
 func addresses(hosts []string, port string) []string {
 	return topology.Convert(hosts, func(host string) string { return net.JoinHostPort(host, port) })
 }
@@ -100,7 +95,7 @@ func (d *directory) write() error {
 		return err
 	}
 	d.administrator = admin.Files
-	for _, host := range d.Hosts {
+	for _, host := range d.active() {
 		if err := d.writeHost(host); err != nil {
 			return err
 		}
@@ -159,10 +154,10 @@ func (d *directory) certificate(kind authority.Kind, name string, hosts ...strin
 //go:embed templates
 var templateFiles embed.FS
 
-var templates = template.Must(template.New("").Funcs(template.FuncMap{"at": net.JoinHostPort, "next": func(i int) int { return i + 1 }}).ParseFS(templateFiles, "templates/*"))
+var templates = template.Must(template.New("").Funcs(template.FuncMap{"at": net.JoinHostPort}).ParseFS(templateFiles, "templates/*"))
 
 func (d *directory) writeHost(host string) error {
-	dir, orchestrator := filepath.Join(d.path, hostsDir, host), slices.Index(d.orchestrators(), host)
+	dir, orchestrator := filepath.Join(d.path, hostsDir, host), d.orchestratorOf(host)
 	c, err := d.certificate(authority.Node, d.nodeOf(host), host, d.Name)
 	if err == nil {
 		err = os.MkdirAll(filepath.Join(dir, "tls"), 0o700)
@@ -180,10 +175,11 @@ func (d *directory) writeHost(host string) error {
 		}
 	}
 	values, names := map[string]any{
-		"Host": host, "Node": d.nodeOf(host), "Orchestrator": orchestrator + 1, "Orchestrators": d.orchestrators(), "Founders": d.Founders,
+		"Host": host, "Node": d.nodeOf(host), "Orchestrator": orchestrator, "Orchestrators": d.orchestrators(), "Founders": d.Founders,
+		"Joins":     slices.Index(d.Hosts, host) >= d.Founders,
 		"GossipKey": d.gossipKey, "Administrator": administrator, "TokenHash": fmt.Sprintf("%x", sha256.Sum256([]byte(d.token))),
 	}, []string{"install.sh", "kvnode.yaml"}
-	if orchestrator >= 0 {
+	if orchestrator != "" {
 		names = append(names, "kvorch.yaml")
 	}
 	for _, name := range names {

@@ -27,7 +27,7 @@ import (
 const contextName = "production"
 
 func ClusterPrepare(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	d, name, isNew := &directory{}, "", false
+	d, name, replaced, isNew := &directory{}, "", "", false
 	cmd := &cobra.Command{
 		Use: "prepare [HOST...]", Short: "Write the settings, certificates and keys for the machines of a new cluster",
 		Long: `Writes a directory for each host, with its settings, its certificate and a script that installs and
@@ -38,10 +38,13 @@ saved, and the user app, who may read and write the namespaces default and redis
 Run again with another host, it adds that one. It replaces no file, so you can edit the settings;
 only --renew replaces the certificates. Keep the directory secret: it has the keys of the cluster.
 
+With --replace, the new host takes the place of another one, also as an orchestrator.
+
 Later runs need the same --dir. If your contexts show that you have a cluster, a directory without
 one is refused, unless --new asks for a second cluster.`,
 		Example: `  kvctl cluster prepare kv1 kv2 kv3 --name kv.example.com --dir ~/cluster
   kvctl cluster prepare kv4 --dir ~/cluster
+  kvctl cluster prepare kv5 --replace kv1 --dir ~/cluster
   kvctl cluster prepare --renew --dir ~/cluster
   kvctl cluster prepare test1 --new --dir ~/test-cluster`,
 		Args: cobra.ArbitraryArgs,
@@ -58,12 +61,18 @@ one is refused, unless --new asks for a second cluster.`,
 					return err
 				}
 			}
+			if err := d.replace(strings.ToLower(replaced), hosts); err != nil {
+				return err
+			}
 			added, err := d.add(hosts, name)
 			if err == nil {
 				err = d.write()
 			}
 			if err != nil {
 				return err
+			}
+			if replaced != "" {
+				added = hosts // also if the command is repeated
 			}
 			return d.print(term, added, saveContext(cluster.Config, d))
 		},
@@ -72,7 +81,8 @@ one is refused, unless --new asks for a second cluster.`,
 	cmd.Flags().StringVar(&name, "name", "", "host name that all certificates share, for applications (default kvasir)")
 	cmd.Flags().BoolVar(&d.renew, "renew", false, "issue all certificates again, for another year")
 	cmd.Flags().BoolVar(&isNew, "new", false, "prepare a second cluster, with a certificate authority and keys of its own")
-	terminal.Excludes(cmd, "new", "renew")
+	cmd.Flags().StringVar(&replaced, "replace", "", "host whose place the new host takes")
+	terminal.Excludes(cmd, "new", "renew", "replace")
 	return cmd
 }
 
@@ -87,6 +97,9 @@ func (d *directory) add(hosts []string, name string) (added []string, _ error) {
 		}
 	}
 	for _, host := range hosts {
+		if d.isReplaced(host) {
+			return nil, terminal.Usagef("the host %s was replaced: give the new machine another name", host)
+		}
 		if !slices.Contains(d.Hosts, host) {
 			d.Hosts, added = append(d.Hosts, host), append(added, host)
 		}
@@ -120,7 +133,7 @@ func saveContext(config connect.ConfigDir, d *directory) error {
 		} else if !exists {
 			all.Current = contextName
 		}
-		all.ByName[contextName] = connect.Context{Endpoints: addresses(d.Hosts, nodePort), TLS: files}
+		all.ByName[contextName] = connect.Context{Endpoints: addresses(d.active(), nodePort), TLS: files}
 		return nil
 	})
 }
@@ -129,20 +142,20 @@ func (d *directory) print(term *terminal.Terminal, added []string, noContext err
 	if noContext != nil {
 		term.Warn("the context %s was not saved: %s. Save another one with\n  %s", contextName, noContext, contextCommand(d, d.administrator))
 	}
-	if len(d.Hosts) < 3 {
+	if len(d.active()) < 3 {
 		term.Warn("with fewer than three machines, the cluster stops when one fails")
 	}
 	query := url.Values{"ssl_ca_certs": {"ca.pem"}}
 	redis := url.URL{Scheme: "rediss", User: url.UserPassword("", d.token), Host: net.JoinHostPort(d.Name, redisPort), Path: "/0", RawQuery: query.Encode()}
 	founding, changed := len(added) == len(d.Hosts), added
 	if d.renew || len(added) == 0 {
-		changed = d.Hosts
+		changed = d.active()
 	}
 	destination := "$host:"
 	if slices.ContainsFunc(changed, func(host string) bool { return strings.Contains(host, ":") }) {
 		destination = `"[$host]:"` // scp needs the brackets around an IPv6 address, and accepts them around any host
 	}
-	doc := display.Object{"dir", d.path, "hosts", d.Hosts, "added", append([]string{}, added...), "name", d.Name, "ca", d.administrator.CA, "redis_url", redis.String()}
+	doc := display.Object{"dir", d.path, "hosts", d.active(), "added", append([]string{}, added...), "name", d.Name, "ca", d.administrator.CA, "redis_url", redis.String()}
 	return term.Print(doc, func(w io.Writer) {
 		if founding {
 			fmt.Fprintln(w, "Prepared a new cluster, with a certificate authority of its own.")
@@ -153,9 +166,9 @@ Install and start. Beside the package kvasir (deb or rpm), run:
   for host in %s; do scp -r %s/$host kvasir[_-][0-9]* %s && ssh -t $host sudo sh $host/install.sh; done
 Then:
   kvctl health
-`, d.path, strings.Join(d.Hosts, ", "), strings.Join(changed, " "), parse.ShellWord(filepath.Join(d.path, hostsDir)), destination)
+`, d.path, strings.Join(d.active(), ", "), strings.Join(changed, " "), parse.ShellWord(filepath.Join(d.path, hostsDir)), destination)
 		if !founding && len(added) > 0 {
-			fmt.Fprintf(w, "  kvctl ring apply --add %s --wait\n", strings.Join(topology.Convert(added, d.nodeOf), ","))
+			fmt.Fprint(w, d.joinCommands(added))
 		}
 		fmt.Fprintf(w, `
 An application needs %s, and one of these. Let %s resolve to the hosts, or name a host instead.
@@ -169,5 +182,5 @@ The token is also in %s.
 
 func contextCommand(d *directory, files secure.TLSFiles) string {
 	return fmt.Sprintf("kvctl context add NAME --use --endpoints %s --tls-cert %s --tls-key %s --tls-ca %s",
-		strings.Join(addresses(d.Hosts, nodePort), ","), parse.ShellWord(files.Cert), parse.ShellWord(files.Key), parse.ShellWord(files.CA))
+		strings.Join(addresses(d.active(), nodePort), ","), parse.ShellWord(files.Cert), parse.ShellWord(files.Key), parse.ShellWord(files.CA))
 }

@@ -117,3 +117,29 @@ func TestPrepareAfterTheDirectoryIsLost(t *testing.T) {
 func TestPrepareIPv6(t *testing.T) {
 	clitest.Run(t, func(*cli.App) {}, "cluster", "prepare", "--dir", t.TempDir(), "kv1", "2001:db8::2").Want(t, 0, ` "[$host]:" && ssh -t $host `)
 }
+
+func TestPrepareReplacesAHost(t *testing.T) {
+	dir, config := filepath.Join(t.TempDir(), "cluster"), t.TempDir()
+	run := func(line string) clitest.Ran {
+		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields(strings.Replace(line, "prepare", "cluster prepare --dir "+dir, 1))...)
+	}
+	run("prepare kv1 kv2 kv3 kv4").Want(t, 0)
+	run("prepare --replace kv1").Want(t, 2, "exactly one new host")
+	run("prepare kv5 --replace kv9").Want(t, 2, "no host kv9")
+	run("prepare kv4 --replace kv1").Want(t, 2, "not a new host")
+	for range 2 {
+		run("prepare kv5 --replace kv1").Want(t, 0, "for host in kv5;", "kvctl orchestrator replace orch1 kv5:7390", "kvctl node replace node1 node5")
+	}
+	run("prepare kv6 --replace kv4").Want(t, 0, "kvctl health\n  kvctl node replace node4 node6")
+	run("prepare kv7 --replace kv5").Want(t, 0, "kvctl orchestrator replace orch4 kv7:7390")
+	run("prepare kv1").Want(t, 2, "was replaced")
+	run("prepare --renew").Want(t, 0, "for host in kv2 kv3 kv6 kv7;")
+	files := filesOf(t, dir)
+	settings := files["hosts/kv7/kvorch.yaml"]
+	if !strings.HasPrefix(settings, "name: orch5\njoin_existing: true\n") || !strings.Contains(settings, `{name: orch2, address: "kv2:7390"`) || strings.Contains(settings, "kv5") {
+		t.Errorf("kv7 has\n%s", settings)
+	}
+	if files["hosts/kv6/kvorch.yaml"] != "" || strings.Contains(files["hosts/kv2/kvorch.yaml"], "join") {
+		t.Error("kv6 has an orchestrator, or a founder joins")
+	}
+}

@@ -66,6 +66,7 @@ really has. A node is named by its name, or by its incarnation as #17.`,
 	}
 	f.AddNamespace(cmd)
 	f.AddRead(cmd)
+	f.AddSnapshot(cmd)
 	f.AddTrace(cmd)
 	cmd.Flags().StringVar(&f.Replica, "replica", "", "node whose own copy is read: NAME or #INCARNATION")
 	return cmd
@@ -74,7 +75,7 @@ really has. A node is named by its name, or by its incarnation as #17.`,
 func printValue(ctx context.Context, term *terminal.Terminal, c *client.Client, f *terminal.RecordFlags, key []byte) error {
 	v, err := c.Get(ctx, key, f.Options()...)
 	if dump.IsWrongType(err) && f.Replica == "" {
-		return printMembers(ctx, term, c, f.Namespace, key)
+		return printMembers(ctx, term, c, f.Namespace, key, f.Snapshot)
 	}
 	missing := errors.Is(err, client.ErrNotFound)
 	if err != nil && !missing {
@@ -108,12 +109,12 @@ func printValue(ctx context.Context, term *terminal.Terminal, c *client.Client, 
 }
 
 // printMembers writes a collection: a line for each member, or a document for each piece, which kvctl import reads.
-func printMembers(ctx context.Context, term *terminal.Terminal, c *client.Client, namespace string, name []byte) error {
-	key, err := dump.Open(ctx, c, namespace, name)
+func printMembers(ctx context.Context, term *terminal.Terminal, c *client.Client, namespace string, name []byte, at client.Snapshot) error {
+	key, err := dump.Open(ctx, c, namespace, name, at)
 	if err != nil {
 		return err
 	}
-	v, err := c.Get(ctx, name, client.Namespace(namespace), clientopt.Raw())
+	v, err := c.Get(ctx, name, client.Namespace(namespace), client.At(at), clientopt.Raw())
 	if err != nil {
 		return err
 	}

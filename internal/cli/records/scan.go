@@ -22,11 +22,12 @@ func Scan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 printable is written as a quoted string, and long values are cut on a terminal. With PREFIX, only
 keys that begin with it are listed; a * in PREFIX has no special meaning.
 
-Each key is read with a quorum at some time during the scan; there is no snapshot of several keys.
+A scan of a conditional namespace reads a snapshot: one state, with whole transactions. In a plain
+namespace, each key is read with a quorum at some time during the scan.
 --timeout applies to each page, not to the whole scan. To copy records elsewhere, use kvctl export.
 
 A scan within one partition (kvctl namespace set --partition) asks one vnode, and can run in
-reverse. In a conditional namespace, each of its pages is one moment.`,
+reverse.`,
 		Example: `  kvctl scan
   kvctl scan user/ --limit 20
   kvctl scan --start m --end n --keys-only
@@ -65,6 +66,7 @@ reverse. In a conditional namespace, each of its pages is one moment.`,
 	}
 	f.AddNamespace(cmd)
 	f.AddRead(cmd)
+	f.AddSnapshots(cmd)
 	l.AddBounds(cmd)
 	l.AddLimit(cmd)
 	cmd.Flags().BoolVar(&reverse, "reverse", false, "begin with the last key; only within one partition")

@@ -21,8 +21,8 @@ import (
 )
 
 const ReportHelp = `Reports read the records of a namespace on the reporting nodes, so they do not slow down reads and
-writes. A report is exact: it includes every write that was acknowledged before it began. Each
-reporting node answers from one snapshot.
+writes. A report is exact: it includes every write that was acknowledged before it began. That of a
+conditional namespace reads a snapshot, with whole transactions (see kvctl snapshot).
 
 The namespace needs copies for reports (kvctl namespace set NAME --reporting degrade), and the
 cluster a reporting node (kvnode --role reporting). Copies that are not in sync refuse to answer,
@@ -33,8 +33,11 @@ A report includes the records that meet every condition, each given with its own
   'day >= "2026"'        a literal in quotes is compared as text
   'name ~ ann'           ~ contains, ^= begins with
   'exists(address.city)' or missing(...)
+  'country in (NO, SE)'  or not in (...)
+  'total > 100 and not (paid == true or country == NO)'
 A field is @key, @value, @size (bytes), @written, @expires (times), or a path into values that are
-JSON: balance, address.city, tags.0. Literals with spaces need quotes.
+JSON: balance, address.city, tags.0. Literals with spaces need quotes. hour(FIELD), day(FIELD),
+month(FIELD) and year(FIELD) are fields, too: the period of a time, in the zone of --time-zone.
 
 A report waits while copies are coming into sync. --timeout bounds how long it waits without any
 progress, and how long a node may send nothing. It does not bound the whole report.`
@@ -44,14 +47,22 @@ type ReportFlags struct {
 	terminal.RecordFlags
 	terminal.ListFlags
 	where     []string
+	timeZone  string
 	staleness time.Duration
 }
 
 func (f *ReportFlags) add(cmd *cobra.Command) {
 	f.AddNamespace(cmd)
 	f.AddBounds(cmd)
-	cmd.Flags().StringArrayVar(&f.where, "where", nil, "condition that records must meet, see kvctl report --help; may be repeated")
+	f.AddWhere(cmd)
 	f.AddStaleness(cmd)
+	f.AddSnapshots(cmd)
+}
+
+// AddWhere adds the flags of conditions.
+func (f *ReportFlags) AddWhere(cmd *cobra.Command) {
+	cmd.Flags().StringArrayVar(&f.where, "where", nil, "condition that records must meet, see kvctl report --help; may be repeated")
+	cmd.Flags().StringVar(&f.timeZone, "time-zone", "", "time zone of hours, days, months and years, such as Europe/Berlin or +02:00 (default: UTC)")
 }
 
 func (f *ReportFlags) AddStaleness(cmd *cobra.Command) {
@@ -62,7 +73,7 @@ func (f *ReportFlags) AddStaleness(cmd *cobra.Command) {
 // Report returns the report that the flags ask for.
 func (f *ReportFlags) Report() client.Report {
 	return client.Report{
-		Prefix: []byte(f.Prefix), Start: []byte(f.Start), End: []byte(f.End), Where: f.where, MaxStaleness: f.staleness,
+		Prefix: []byte(f.Prefix), Start: []byte(f.Start), End: []byte(f.End), Where: f.where, TimeZone: f.timeZone, MaxStaleness: f.staleness,
 	}
 }
 
@@ -81,17 +92,30 @@ func runReport(
 	groups, stats, err := c.ReportGroups(ctx, r, by, measures, f.Options()...)
 	p.End()
 	if err == nil {
-		WarnStale(term, stats)
+		Describe(term, stats)
 		warnMissing(ctx, term, c, f, by, measures, groups)
 	}
 	return groups, stats, err
 }
 
-// WarnStale warns if an answer is not exact.
-func WarnStale(term *terminal.Terminal, s client.ReportStats) {
-	if !s.InSync {
-		term.Warn("the answer is not exact: it may miss writes of the last %s", display.DurationText(s.Staleness))
+// Describe names the snapshot of an answer, and warns if it is not exact.
+func Describe(term *terminal.Terminal, s client.ReportStats) {
+	if s.Snapshot != 0 {
+		term.Sayf("to read the same state within a minute, add --snapshot %s", s.Snapshot)
 	}
+	switch {
+	case s.Staleness > 0:
+		term.Warn("the answer is not exact: it may miss writes of the last %s", display.DurationText(s.Staleness))
+	case !s.InSync:
+		term.Warn("the answer is not exact: without a snapshot, it may have parts of transactions")
+	}
+}
+
+func snapshotText(s client.Snapshot) string {
+	if s == 0 {
+		return ""
+	}
+	return s.String()
 }
 
 func ReportCount(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -109,7 +133,7 @@ func ReportCount(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 			count := groups[0].Measures[0].Count
 			return term.PrintLine(display.Object{
 				"count", count, "in_sync", s.InSync, "staleness_ms", s.Staleness.Milliseconds(),
-				"records_scanned", s.Records, "bytes_scanned", s.Bytes, "reporting_nodes", s.Nodes,
+				"snapshot,omitempty", snapshotText(s.Snapshot), "records_scanned", s.Records, "bytes_scanned", s.Bytes, "reporting_nodes", s.Nodes,
 			}, "%d", count)
 		},
 	}
@@ -123,8 +147,7 @@ func ReportScan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 		Use:   "scan",
 		Short: "List records in key order",
 		Long: `Lists records in key order, as kvctl scan does: each on a line with its key, a tab and its value.
-All records from one reporting node belong to one snapshot. To write records to a file, use kvctl
-export --from reporting.`,
+To write records to a file, use kvctl export --from reporting.`,
 		Example: `  kvctl report scan -n orders --prefix 2026/
   kvctl report scan -n orders --where 'total > 1000' --limit 20 -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -137,7 +160,7 @@ export --from reporting.`,
 			r.Progress = func(s client.ReportStats) { stats = s }
 			rows := c.ReportRows(cmd.Context(), r, client.RowOptions{KeysOnly: f.KeysOnly, Limit: f.Limit}, f.Options()...)
 			_, err = terminal.PrintRecords(term, rows, f.KeysOnly)
-			WarnStale(term, stats)
+			Describe(term, stats)
 			return err
 		},
 	}
@@ -158,7 +181,8 @@ and each group is measured. Sums are exact, for whole and decimal numbers. Value
 numbers are left out of sums and averages, and their number is reported on stderr. For fields and
 conditions see kvctl report --help.`,
 		Example: `  kvctl report aggregate -n bank --measure 'sum(balance)'
-  kvctl report aggregate -n orders --by country --by year --measure count --measure 'avg(total)'`,
+  kvctl report aggregate -n orders --by country --by year --measure count --measure 'avg(total)'
+  kvctl report aggregate -n orders --by 'day(created)' --time-zone Europe/Berlin`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(measures) == 0 {
 				return terminal.Usagef("--measure is missing: want one or more of " +
@@ -170,6 +194,9 @@ conditions see kvctl report --help.`,
 			}
 			if stats.Skipped > 0 {
 				term.Warn("%s of the wrong type left out of the measures", display.Plural(stats.Skipped, "value"))
+			}
+			if slices.ContainsFunc(groups, lacksTime) {
+				term.Warn("the group %s has values that are no times: want ISO 8601, such as 2026-01-31 12:00:00, or the time since 1970", report.NoTime)
 			}
 			// The values are texts and numbers as they were written. A missing value is null, and so is a measure of no values.
 			docs := topology.Convert(groups, func(g client.Group) display.Object {
@@ -189,6 +216,10 @@ conditions see kvctl report --help.`,
 	cmd.Flags().StringArrayVar(&by, "by", nil, "field whose values form the groups; may be repeated")
 	cmd.Flags().StringArrayVar(&measures, "measure", nil, "what to measure in each group; may be repeated (required)")
 	return cmd
+}
+
+func lacksTime(g client.Group) bool {
+	return slices.Contains(g.Keys, client.FieldValue{Kind: client.TextValue, Text: report.NoTime})
 }
 
 // writeGroups writes each group on a line.
@@ -243,6 +274,7 @@ func fieldDoc(v client.FieldValue) any {
 func warnMissing(ctx context.Context, term *terminal.Terminal, c *client.Client, f *ReportFlags, by, measures []string, groups []client.Group) {
 	var suspects []string
 	suspect := func(field string) {
+		field = report.StoredField(field)
 		if field != "" && field[0] != '@' && !slices.Contains(suspects, field) {
 			suspects = append(suspects, field)
 		}
@@ -262,9 +294,9 @@ func warnMissing(ctx context.Context, term *terminal.Terminal, c *client.Client,
 	}
 	if !matched {
 		for _, text := range f.where {
-			condition, err := report.ParseCondition(text)
-			if err == nil && condition.GetComparison() != kvv1.ReportComparison_REPORT_COMPARISON_MISSING {
-				suspect(condition.GetField())
+			condition, _ := report.ParseCondition(text) // the report has accepted it
+			for _, field := range report.RequiredFields(condition) {
+				suspect(field)
 			}
 		}
 	}

@@ -22,8 +22,7 @@ type nodeUse struct {
 	records, bytes uint64
 	// perSecond is how many operations it coordinates in a second.
 	perSecond float64
-	// available is how many bytes its disk has free, 0 if it does not report that.
-	available uint64
+	status    *adminv1.NodeStatus
 }
 
 // ringUse is what the nodes hold that reported it, by incarnation.
@@ -64,7 +63,7 @@ func askUse(ctx context.Context, cc *grpc.ClientConn) (*nodeUse, error) {
 	}
 	u := &nodeUse{
 		incarnation: status.GetIncarnation(), vnodes: resp.GetVnodes(), loads: resp.GetLoads(), perSecond: view.OperationsPerSecond(status),
-		available: status.GetDiskAvailableBytes(),
+		status: status,
 	}
 	for _, v := range u.vnodes {
 		u.records += v.GetRecords()

@@ -70,8 +70,8 @@ slots: it moves least, but a fourth node leaves the shares at 33, 17, 33 and 17%
 
 Strategy copysets is even, or weighted if the setting placement says so, and keeps the pairs few.
 For that it moves up to 1.5 times the share of new nodes, and 2.5 times that of removed ones. It is
-the default with --add or --remove, unless the setting copysets is off. Otherwise the default is
-even. --strategy copysets alone converts the whole ring, which can move most of the data.
+the default, unless the setting copysets is off: then the default is even. --strategy copysets
+without --add or --remove converts the whole ring, which can move most of the data.
 
 If a namespace has partitions, weighing counts the requests of the last minutes, too.`,
 		Example: `  kvctl ring plan --add 1
@@ -213,9 +213,12 @@ func newPlanDoc(t *topology.Topology, p *placement.Plan, holds ringUse, violatio
 		refs[n.ID] = nodeRef{Node: n.Name}
 		if n.Exists {
 			refs[n.ID] = nodeRef{n.Name, n.ID}
-			d.Violations = append(d.Violations, holds.strained(n)...)
+		}
+		if n.Exists && n.Receives > 0 && len(holds) > 0 && holds[n.ID] == nil {
+			d.Violations = append(d.Violations, fmt.Sprintf("%s does not answer: what moves there waits until it does", n.Name))
 		}
 	}
+	d.Violations = append(d.Violations, topology.Convert(holds.shortages(t, p), shortageText)...)
 	for i, m := range p.Moves {
 		move := slotMoveDoc{Vnode: int(m.Vnode), Slot: m.Slot, To: refs[m.To]}
 		if m.From != 0 {
@@ -239,20 +242,6 @@ func newPlanDoc(t *topology.Topology, p *placement.Plan, holds ringUse, violatio
 		z.NodesAfter += min(n.After, 1)
 	}
 	return d
-}
-
-// strained says that a node would be given more than its disk has room for, or that it says
-// nothing while others do.
-func (u ringUse) strained(n placement.PlannedNode) []string {
-	switch use := u[n.ID]; {
-	case len(u) == 0 || n.Receives == 0:
-	case use == nil:
-		return []string{fmt.Sprintf("%s does not answer: what moves there waits until it does", n.Name)}
-	case use.available > 0 && n.ReceivesBytes > use.available:
-		return []string{fmt.Sprintf("%s would take in about %s, and its disk has %s free",
-			n.Name, display.SizeText(n.ReceivesBytes), display.SizeText(use.available))}
-	}
-	return nil
 }
 
 // holdings returns what the vnodes hold, or nil where no node says.
@@ -319,6 +308,9 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 	if err != nil {
 		return nil, terminal.UsageError{Err: err}
 	}
+	if r.strategy == "" {
+		p = holds.fittingPlan(t, c, p)
+	}
 	worse, better := crowded(t, p)
 	d := newPlanDoc(t, p, holds, worse)
 	d.Kind, d.Title, d.Strategy, d.Mended = r.kind, r.title(), c.Strategy, better
@@ -363,8 +355,9 @@ func (r *planRequest) change(t *topology.Topology) (*placement.Change, error) {
 		return nil, terminal.Usagef("--add %d: want names, or a number up to %d", c.More, maxAdded)
 	}
 	if c.Strategy == "" {
-		// A conversion moves much of the data, so it is made only on request.
-		if c.Strategy = placement.StrategyEven; c.ChangesNodes() && t.Settings.Copysets == topology.On {
+		c.Strategy = placement.StrategyEven
+		c.OnlyKeepsSets = true // a conversion moves much of the data, so it is made only on request
+		if t.Settings.Copysets == topology.On {
 			c.Strategy = placement.StrategyCopysets
 		}
 	}

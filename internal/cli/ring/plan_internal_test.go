@@ -50,6 +50,14 @@ func holdsOf(top *topology.Topology, bytes func(vnode int) uint64) ringUse {
 	return out
 }
 
+// setDisks gives each node a disk with 1 MiB for each of its vnodes. One node has some bytes free, and the others have plenty.
+func setDisks(holds ringUse, node, availableBytes uint64) {
+	for _, use := range holds {
+		use.status = &adminv1.NodeStatus{DiskUsedBytes: uint64(len(use.vnodes)) << 20, DiskAvailableBytes: 1 << 40, DiskReserveBytes: 20 << 20}
+	}
+	holds[node].status.DiskAvailableBytes = availableBytes
+}
+
 // Stages fit on a screen, and every slot that moves is in one of them once.
 func TestPlanStages(t *testing.T) {
 	top := ringOf(t, "z", "z", "z")
@@ -127,9 +135,9 @@ func TestPlanViolations(t *testing.T) {
 			[]string{"namespace default, N=3: two replicas would share a zone in 256 of 256 vnodes, now in 0: there would be nodes with slots in 2 zones"}},
 		{"as few zones as now", []string{"a", "b", "a", "b"}, "node4", nil, nil},
 		{"nobody cares for zones", []string{"z", "z", "z", "z"}, "node4", nil, nil},
-		{"no room", []string{"z", "z", "z", "z"}, "node4", func(holds ringUse) { holds[2].available = 1 << 20 },
-			[]string{"node2 would take in about 64.0 MiB, and its disk has 1.0 MiB free"}},
-		{"room", []string{"z", "z", "z", "z"}, "node4", func(holds ringUse) { holds[2].available = 1 << 40 }, nil},
+		{"no room", []string{"z", "z", "z", "z"}, "node4", func(holds ringUse) { setDisks(holds, 2, 90<<20) },
+			[]string{"not enough disk space: node2 would receive about 64 MiB, and has disk space for 46 MiB"}},
+		{"room", []string{"z", "z", "z", "z"}, "node4", func(holds ringUse) { setDisks(holds, 2, 1<<40) }, nil},
 		{"silent", []string{"z", "z", "z", "z"}, "node4", func(holds ringUse) { delete(holds, 1) },
 			[]string{"node1 does not answer: what moves there waits until it does"}},
 	} {

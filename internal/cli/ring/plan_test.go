@@ -86,7 +86,7 @@ func testRingCopysets(t *testing.T, f *clitest.Cluster) {
 	f.Run("ring", "plan", "--add", "3").Want(t, 0, "strategy even")
 	f.Run("ring", "apply", "--add", "3", "--yes", "--wait").Want(t, 0)
 	f.Run("config", "set", "copysets", "on").Want(t, 0)
-	f.Run("ring", "plan").Want(t, 0, "nothing would move: strategy even")
+	f.Run("ring", "plan").Want(t, 0, "nothing would move: strategy copysets")
 	f.Run("ring", "plan", "--strategy", "copysets").Want(t, 0, "then: "+few)
 	f.Run("ring", "apply", "--strategy", "copysets", "--yes", "--wait").Want(t, 0, "convert the ring to copysets")
 	f.Run("ring", "distribution").Want(t, 0, few)

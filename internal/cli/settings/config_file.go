@@ -107,7 +107,7 @@ var (
 		"console", "console_data", "console_grafana", "stop_wait", "insecure",
 	}
 	orchestratorSettings = []string{
-		"name", "data_dir", "listen", "admin_listen", "gossip_listen", "raft_listen", "peers", "bootstrap.", "recover", "election_timeout", "hold_version", "provisioner.", "tls.", "admin_tls", "gossip_key", "log.", "audit.",
+		"name", "data_dir", "listen", "admin_listen", "gossip_listen", "raft_listen", "peers", "join_existing", "bootstrap.", "recover", "election_timeout", "hold_version", "provisioner.", "tls.", "admin_tls", "gossip_key", "log.", "audit.",
 		"console", "console_data", "console_grafana", "stop_wait", "insecure",
 	}
 )

@@ -80,7 +80,7 @@ func compareMembers(ctx context.Context, c *client.Client, names [2]string, key 
 		if _, err := c.Get(ctx, key, client.Namespace(name)); err == nil {
 			continue // a string that looks like a label
 		}
-		k, err := dump.Open(ctx, c, name, key)
+		k, err := dump.Open(ctx, c, name, key, 0)
 		if err != nil {
 			return err
 		}

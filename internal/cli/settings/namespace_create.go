@@ -134,7 +134,7 @@ func refuseToHide(ctx context.Context, cluster *connect.Connection, name string)
 		return nil // the orchestrators can create a namespace while the nodes are down
 	}
 	defer c.Close()
-	for _, err := range c.Scan(ctx, client.Range{Prefix: n.Prefix(), Limit: 1, KeysOnly: true}, client.Namespace(t.Database0())) {
+	for _, err := range c.Scan(ctx, client.Range{Prefix: n.Prefix(), Limit: 1, KeysOnly: true}, client.Namespace(t.Database0()), client.NoSnapshot()) {
 		if err == nil { // an operator may lack the right to read
 			return terminal.Usagef("clients of Redis have keys in database %s of namespace %s, which a namespace %[1]s would hide: choose another name, or empty that database with FLUSHDB", name, t.Database0())
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/space"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -38,6 +39,7 @@ type forecast struct {
 	// free is the least free space of a node, or 0 if that is not known.
 	free     uint64
 	freeNode string
+	disks    *space.Cluster
 	// obstacles are sentences that say why the conversion would fail.
 	obstacles []string
 	// down has the incarnations of the nodes that the orchestrators cannot reach.
@@ -47,7 +49,9 @@ type forecast struct {
 
 func (c *conversion) newForecast(ctx context.Context) *forecast {
 	f := &forecast{conversion: c, down: map[uint64]bool{}}
+	f.disks = space.Of(c.t, func(uint64) *adminv1.NodeStatus { return nil })
 	if v, err := connect.Fetch(ctx, c.cluster); err == nil { // a user who only manages the namespace learns neither
+		f.disks = v.Disks()
 		for _, n := range v.All() {
 			_, f.down[n.Incarnation] = n.UnhealthySince()
 			if free := n.Status.GetDiskAvailableBytes(); n.Role == topology.Data && free > 0 && (f.free == 0 || free < f.free) {
@@ -60,16 +64,22 @@ func (c *conversion) newForecast(ctx context.Context) *forecast {
 
 // room returns how much a node may need for the copy.
 func (f *forecast) room() uint64 {
-	share := f.bytes * uint64(f.old.N) / uint64(max(len(f.t.Members()), f.old.N))
-	if f.wanted.Partition == partition.None {
-		return f.bytes
+	return slices.Max(append(slices.Collect(maps.Values(f.demand())), 0))
+}
+
+// demand returns the disk space for the copy. Its largest partition may be on any node.
+func (f *forecast) demand() space.Demand {
+	largest := f.disks.OnDisk(slices.Max(append(slices.Collect(maps.Values(f.partitions)), 0)))
+	demand := f.disks.Namespace(f.old.N, f.wanted.Partition, f.disks.OnDisk(f.bytes))
+	for node, bytes := range demand {
+		demand[node] = max(bytes, largest)
 	}
-	return max(share, slices.Max(append(slices.Collect(maps.Values(f.partitions)), 0)))
+	return demand
 }
 
 // check returns an error if the conversion cannot succeed, or would break the requests that are running. It reads the records only if a partition may be too large.
 func (f *forecast) check(ctx context.Context) error {
-	sizes, err := sizesOf(ctx, f.cluster, f.t)
+	sizes, err := connect.NamespaceSizes(ctx, f.cluster, f.t)
 	if err != nil {
 		f.term.Warn("the room for the copy was not checked: %s", err)
 	}
@@ -89,8 +99,8 @@ func (f *forecast) check(ctx context.Context) error {
 
 func (f *forecast) refusal() error {
 	obstacles := f.obstacles
-	if f.free > 0 && f.room() > f.free/10*9 {
-		obstacles = append(obstacles, fmt.Sprintf("the copy needs about %s on a node, and %s has %s free: add nodes or disk space", display.SizeText(f.room()), f.freeNode, display.SizeText(f.free)))
+	if err := f.disks.Check(f.demand()); err != nil {
+		obstacles = append(obstacles, err.Error())
 	}
 	if len(obstacles) == 0 {
 		return nil
@@ -125,7 +135,7 @@ func (f *forecast) scan(ctx context.Context) error {
 	f.term.Sayf("reading the records of namespace %s", f.old.Name)
 	began, unfit, owner := time.Now(), 0, []byte(nil)
 	f.bytes, f.partitions = 0, map[string]uint64{}
-	for r, err := range c.Scan(ctx, client.Range{}, client.Namespace(f.old.Name), clientopt.Raw()) {
+	for r, err := range c.Scan(ctx, client.Range{}, client.Namespace(f.old.Name), clientopt.Raw(), client.NoSnapshot()) {
 		if err != nil {
 			return err
 		}

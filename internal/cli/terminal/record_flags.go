@@ -23,6 +23,9 @@ type RecordFlags struct {
 	Trace     bool
 	Replica   string
 	Condition ConditionFlags
+	// Snapshot is the one to read, or 0. NoSnapshot is set if none is to be taken.
+	Snapshot   client.Snapshot
+	NoSnapshot bool
 }
 
 // ConditionFlags say when a write takes effect.
@@ -59,6 +62,17 @@ func parseCondition(s string) (client.Version, error) {
 	return v, err
 }
 
+func (f *RecordFlags) AddSnapshot(cmd *cobra.Command) {
+	cmd.Flags().Var(Parsed(&f.Snapshot, "timestamp", client.ParseSnapshot), "snapshot", "use the snapshot with this timestamp, see kvctl snapshot --help")
+}
+
+// AddSnapshots adds the flags of commands that take a snapshot by default.
+func (f *RecordFlags) AddSnapshots(cmd *cobra.Command) {
+	f.AddSnapshot(cmd)
+	cmd.Flags().BoolVar(&f.NoSnapshot, "no-snapshot", false, "in a conditional namespace: read each record as it is at the time, even parts of transactions")
+	cmd.MarkFlagsMutuallyExclusive("snapshot", "no-snapshot")
+}
+
 func (f *RecordFlags) AddRead(cmd *cobra.Command) {
 	cmd.Flags().VarP(QuorumFlag(&f.R), "r", "r", "replicas that must answer: "+QuorumWords+" (default: the namespace's R)")
 	cmd.Flags().Var(RepairFlag(&f.repair), "read-repair",
@@ -87,6 +101,12 @@ func (f *RecordFlags) Options() []client.CallOption {
 	}
 	if f.Replica != "" {
 		opts = append(opts, client.FromReplica(f.Replica))
+	}
+	if f.Snapshot != 0 {
+		opts = append(opts, client.At(f.Snapshot))
+	}
+	if f.NoSnapshot {
+		opts = append(opts, client.NoSnapshot())
 	}
 	if f.Trace {
 		opts = append(opts, client.Traced())

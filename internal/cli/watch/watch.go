@@ -44,7 +44,7 @@ func Watch(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command 
 command turns the feed on if you may manage the namespace. To watch the key ls, put -- before it.
 
 Every acknowledged write is shown at least once, unless a later write of its key is shown. With
---in-order or --until, overwritten ones are shown too, in the order of their times, about 5 s late.
+--in-order or --until, overwritten ones are shown too, in the order of their times, within a second.
 The watch continues by itself when nodes fail. Nothing is shown at the moment that a value expires.
 
 A time is now, a duration before now (2h), a duration after now (+30s), a time of today (14:05), a
@@ -55,6 +55,8 @@ applies to the first run. The changes of the last seconds before the stop may be
 
 If the log no longer has the changes that are needed, and with --from start, all present records are
 listed first, between two lines that say so. Keys that the list does not name do not exist.
+With --until, the list and the changes end with the records as they were at that time. If the log
+cannot show them, the command fails.
 
 With -o json each change is one line. Its kind is put, del, listing, listed or watermark.`,
 		Example: `  kvctl watch user/7 -n shop
@@ -85,7 +87,7 @@ With -o json each change is one line. Its kind is put, del, listing, listed or w
 	l.BoolVar(&f.KeysOnly, "keys-only", false, "do not show the values")
 	l.Var(terminal.Parsed(&f.from, "time|start", parseFrom), "from", "begin with the changes of this time, or with all present records (default: now)")
 	l.Var(terminal.Parsed(&f.until, "time", parseUntil), "until", "end when all changes up to this time have been shown")
-	l.BoolVar(&f.inOrder, "in-order", false, "show every write in the order of times, about 5 s after it was made")
+	l.BoolVar(&f.inOrder, "in-order", false, "show every write in the order of times, within a second")
 	l.StringVar(&f.save, "save", "", "file that keeps the position, so that the next run continues there")
 	l.BoolVar(&f.noList, "no-list", false, "fail if the log lacks changes, instead of listing all present records")
 	l.Var(terminal.Parsed(&f.share, "i/n", parseShare), "share", "divide the keys into n shares, and watch one of them: 0/4 to 3/4")
@@ -128,6 +130,9 @@ func (f *watchFlags) options() ([]client.CallOption, error) {
 		return nil, terminal.Usagef("the watch would end before it begins: say with --from where it begins, or end it later, as with --until +30s")
 	}
 	opts := append(f.Options(), client.From(token), client.FromTime(from), client.Until(until))
+	if f.until == (moment{relative: true}) {
+		opts = append(opts, client.UntilNow())
+	}
 	if f.from.start {
 		opts = append(opts, client.FromStart())
 	}

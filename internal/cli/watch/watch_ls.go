@@ -25,7 +25,7 @@ func watchLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 		Use:   "ls [NODE]",
 		Short: "List who watches which keys, and how far behind they are",
 		Long: `Lists the watches that all nodes serve, or the given one. BEHIND is the age of a watch's watermark,
-up to which it has all changes. About 5 s are normal, even though changes arrive at once. Consumers
+up to which it has all changes. A second is normal, even though changes arrive at once. Consumers
 that are not connected are not listed: the cluster keeps nothing about them.`,
 		Example: `  kvctl watch ls
   kvctl watch ls node2 -o json`,

@@ -8,28 +8,31 @@ import (
 
 // Call is what the options of one call have set.
 type Call struct {
-	Namespace  string
-	W, R       string
-	Repair     kvv1.ReadRepair
-	Fallback   kvv1.Fallback
-	TTL        time.Duration
-	ExpiresAt  time.Time
-	Trace      bool
-	Reverse    bool
-	Raw        bool
-	ByVnodes   bool
-	MinVersion *kvv1.Version
-	Replica    string
-	NoRetries  bool
-	Condition  *kvv1.Condition
-	RequestID  string
-	First      time.Time
-	Age        uint64 // see CommitRequest.age
-	StartBy    time.Time
-	Tries      Tries
-	Attempts   any    // the *client.Attempts of client.OneBatch
-	Pinned     uint32 // see CommitRequest.namespace_id
-	Watch      Watch
+	Namespace     string
+	W, R          string
+	Repair        kvv1.ReadRepair
+	Fallback      kvv1.Fallback
+	TTL           time.Duration
+	ExpiresAt     time.Time
+	Trace         bool
+	Reverse       bool
+	Raw           bool
+	ByVnodes      bool
+	MinVersion    *kvv1.Version
+	Replica       string
+	NoRetries     bool
+	Condition     *kvv1.Condition
+	RequestID     string
+	First         time.Time
+	Age           uint64 // see CommitRequest.age
+	StartBy       time.Time
+	Tries         Tries
+	Attempts      any    // the *client.Attempts of client.OneBatch
+	Pinned        uint32 // see CommitRequest.namespace_id
+	Snapshot      uint64
+	PagesSnapshot *uint64
+	NoSnapshot    bool
+	Watch         Watch
 	// Err is set if the argument of an option is invalid.
 	Err error
 }
@@ -39,13 +42,21 @@ type Watch struct {
 	Token                                 []byte
 	From, Until                           time.Time
 	FromStart, InOrder, NoList, Raw, Peek bool
-	Streams                               bool
-	Share, Shares, MaxDelivered           int
-	Interrupted                           func(error)
+	Streams, UntilNow                     bool
+	// OrdersSnapshots sets InOrder at the end of each list, to whether that was a snapshot.
+	OrdersSnapshots             bool
+	Share, Shares, MaxDelivered int
+	Interrupted                 func(error)
 }
 
 // Raw makes gets, scans, watches and transactions treat the collections of Redis as they are stored, with their pages.
 func Raw() func(*Call) { return func(c *Call) { c.Raw, c.Watch.Raw = true, true } }
+
+// PagesOfSnapshot makes the pages of ScanPage one snapshot, as those of Scan are. All calls get the same variable, in which the first one
+// stores the timestamp.
+func PagesOfSnapshot(timestamp *uint64) func(*Call) {
+	return func(c *Call) { c.PagesSnapshot = timestamp }
+}
 
 // StartBy makes the own node begin a write by a time or never, and no other node is asked: see OwnNode. So the user of a port, who
 // repeats the write elsewhere after that time, is not overtaken by this attempt.
@@ -81,6 +92,6 @@ func MaxDelivered(keys int) func(*Call) { return func(c *Call) { c.Watch.MaxDeli
 // the stream breaks before the next watermark, the watch fails, and its user has to begin again at the last watermark.
 func StreamTransactions() func(*Call) { return func(c *Call) { c.Watch.Streams = true } }
 
-// Peek is for a watch with client.Until, after the writers have stopped. The watch then ends at once instead of after 5 s, without a watermark.
+// Peek is for a watch with client.Until, after the writers have stopped. The watch then ends at once instead of waiting for the logs to close, without a watermark.
 // It delivers each key that has had an acknowledged write, and perhaps others, as Stored and WithoutValue, in any order.
 func Peek() func(*Call) { return func(c *Call) { c.Watch.Peek = true } }

@@ -35,6 +35,7 @@ func OwnNode[V any](node rpc.OwnNode, reader *Reader[V]) func(*Client[V]) {
 // Reader reads from the own node of a client: see OwnNode.
 type Reader[V any] struct {
 	// GetEach reads several keys at once, without a goroutine for each, and calls got with the results that Client.Get would have. It leaves
-	// out keys whose read has failed or is late, and values beyond the first few MiB. The caller reads those with Client.Get, which retries.
-	GetEach func(ctx context.Context, namespace string, keys [][]byte, got func(i int, v V, err error))
+	// out keys whose read has failed or is late, and values that keep refuses. The caller reads those with Client.Get, which retries.
+	// keep gets the size of each value when that arrives, from any goroutine, and possibly after GetEach has returned.
+	GetEach func(ctx context.Context, namespace string, keys [][]byte, keep func(bytes int) bool, got func(i int, v V, err error))
 }

@@ -25,6 +25,10 @@ const (
 	ConditionStandby = "standby"
 	// ConditionReplicas: why namespaces do not grow with the cluster at present.
 	ConditionReplicas = "replicas"
+	// ConditionHeadroom: the other nodes lack the disk space to replace a node if it fails.
+	ConditionHeadroom = "headroom"
+	// ConditionJoin: spares get no slots for lack of disk space.
+	ConditionJoin = "join"
 )
 
 // Condition describes a state of the cluster that lasts for a while, such as a lack of replicas.

@@ -12,7 +12,7 @@ import (
 // governor does not go by the lag. It remembers how much was written when, and so learns how many writes the copier applies in a second.
 
 const (
-	// toleratedLag is up to where a copier keeps up. An idle one is about 5.5 s behind, and one with distant replicas up to 9 s.
+	// toleratedLag is up to where a copier keeps up. One whose logs close slowly is about 5.5 s behind, and with distant replicas up to 9 s.
 	toleratedLag = 10 * time.Second
 	// window is the least time over which the copier is measured.
 	window = 2 * time.Second

@@ -23,7 +23,7 @@ import (
 const (
 	// usualHold is after how long a hold is lifted. Requests wait for that, and for the two commands.
 	usualHold = 1600 * time.Millisecond
-	// maxClosing is how long the logs close sooner without a hold. Writes that take longer than changelog.CutoverLag suffer meanwhile.
+	// maxClosing is how long the logs close sooner without a hold. Writes that take longer than changelog.UsualLag suffer meanwhile.
 	maxClosing = 10 * time.Second
 	// drainTime is how long a worker has to note the job that it has taken.
 	drainTime = 200 * time.Millisecond
@@ -80,7 +80,7 @@ func (j *job) handOver(ctx context.Context, to successor) error {
 		within time.Duration
 		late   error
 	}{
-		{topology.Announced, changelog.ClosedTimestampLag, max(3*time.Second, a.hold), errBehind},
+		{topology.Announced, changelog.MaxLag, max(3*time.Second, a.hold), errBehind},
 		{topology.Closing, 0, max(maxClosing, a.hold), errBehind},
 		{topology.Closing, 0, a.hold, overrunError{errBehind}},
 	} {

@@ -208,7 +208,7 @@ func (o *Orchestrator) takeCensus(ctx context.Context, t *topology.Topology, pat
 // askOrchestrators returns the status of each orchestrator by name, nil if it does not answer.
 func (o *Orchestrator) askOrchestrators(ctx context.Context, patience time.Duration) map[string]*adminv1.OrchestratorStatus {
 	out := map[string]*adminv1.OrchestratorStatus{}
-	for _, observed := range o.observeAll(ctx, patience) {
+	for _, observed := range o.observeAll(ctx, o.members(), patience) {
 		out[observed.GetName()] = observed.GetStatus()
 	}
 	return out

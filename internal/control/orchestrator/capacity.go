@@ -135,6 +135,10 @@ func shrink(s *clusterstate.State, d *capacity.Decision, v view) *topologyv1.Com
 		d.Waits = append(d.Waits, err.Error())
 		return nil
 	}
+	if small := tooSmall(s, next, v.disks(t), v); small != nil {
+		d.Waits = append(d.Waits, small.Name+" has too little free disk space for its share of their data")
+		return nil
+	}
 	names := topology.Convert(d.Leave, t.NodeName)
 	leave := "leave"
 	if len(names) == 1 {

@@ -63,8 +63,11 @@ type Config struct {
 	AdminListen  string `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
 	GossipListen string `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
 	RaftListen   string `yaml:"raft_listen" help:"host:port for Raft"`
-	// Peers lists all orchestrators, including this one: 1, 3 or 5. The list is the same on each.
+	// Peers lists the orchestrators that found a cluster, including this one: 1, 3 or 5, the same on each. Afterwards this
+	// orchestrator's entry gives its addresses, and the other entries only say where to look for the others.
 	Peers []Peer `yaml:"peers"`
+	// Join is for an orchestrator that is added to a cluster. Peers may then have any length.
+	Join bool `yaml:"join_existing,omitempty" help:"never found a cluster: with an empty data_dir, wait for kvctl orchestrator add; peers needs only this orchestrator"`
 	// Bootstrap configures a new cluster.
 	Bootstrap Bootstrap `yaml:"bootstrap"`
 	// Recover is the path of the file that kvctl recover wrote. The orchestrators of a new
@@ -195,8 +198,11 @@ func (c *Config) Validate() error {
 	bad("admin_listen", rpc.CheckAddress(c.AdminListen, false))
 	bad("gossip_listen", rpc.CheckAddress(c.GossipListen, false))
 	bad("raft_listen", rpc.CheckAddress(c.RaftListen, false))
-	if n := len(c.Peers); n != 1 && n != 3 && n != 5 {
+	if n := len(c.Peers); n == 0 || (!c.Join && n != 1 && n != 3 && n != 5) {
 		bad("peers", fmt.Errorf("there are %d: want 1, 3 or 5 orchestrators", n))
+	}
+	if c.Join && c.Recover != "" {
+		bad("join_existing", errors.New("cannot be combined with recover: for a recovery, remove join_existing and list all new orchestrators in peers; after a recovery, remove recover"))
 	}
 	seen := map[string]bool{}
 	for i, p := range c.Peers {

@@ -26,8 +26,8 @@ func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topology
 		return found(cfg, newID)
 	case s.Topology.Version < topology.MinVersion:
 		return raiseVersion(s.Topology, topology.MinVersion), nil
-	case !slices.Equal(s.Topology.Orchestrators, orchestrators(cfg)):
-		return setOrchestrators(s.Topology, cfg), nil
+	case v.orchestrators != nil && !slices.Equal(s.Topology.Orchestrators, v.orchestrators):
+		return setOrchestrators(s.Topology, v.orchestrators), nil
 	case s.Topology.Access == nil && cfg.Bootstrap.Administrator != "":
 		return addAdministrator(s, &cfg.Bootstrap, v.nowMillis)
 	case !s.Topology.Formed():
@@ -42,7 +42,7 @@ func decide(s *clusterstate.State, cfg *Config, v view, newID string) (*topology
 	}
 	v.grace = grace(s, v)
 	for _, loop := range []func(*clusterstate.State, view) *topologyv1.Command{
-		noteHealth, noteConditions, noteProvisions, correctSettings, keepTime, chainRounds, changeCopies, stopGrowth, unblock, changeRing, recoverNodes, joinSpares, growNamespaces, rebalance,
+		noteHealth, noteConditions, noteProvisions, correctSettings, keepTime, chainRounds, changeCopies, stopGrowth, stopForSpace, unblock, changeRing, recoverNodes, joinSpares, growNamespaces, rebalance,
 	} {
 		if cmd := loop(s, v); cmd != nil {
 			return cmd, nil
@@ -69,19 +69,6 @@ func found(cfg *Config, id string) (*topologyv1.Command, error) {
 			Settings: settings.Proto(),
 		}}}},
 	}, nil
-}
-
-// orchestrators returns the configured orchestrators as the topology lists them.
-func orchestrators(cfg *Config) []topology.Orchestrator {
-	return topology.Convert(cfg.Peers, func(p Peer) topology.Orchestrator {
-		return topology.Orchestrator{Name: p.Name, Address: p.Address, AdminAddress: p.AdminAddress, GossipAddress: p.GossipAddress}
-	})
-}
-
-func setOrchestrators(t *topology.Topology, cfg *Config) *topologyv1.Command {
-	m := &topologyv1.SetOrchestrators{Orchestrators: topology.Convert(orchestrators(cfg), topology.Orchestrator.Proto)}
-	return command(t, "cluster", t.ClusterID, fmt.Sprintf("%d orchestrators", len(m.Orchestrators)),
-		&topologyv1.Mutation{Kind: &topologyv1.Mutation_SetOrchestrators{SetOrchestrators: m}})
 }
 
 // founders returns the data nodes for a new ring: those that are healthy. A node that was wiped and

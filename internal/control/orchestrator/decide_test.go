@@ -42,7 +42,9 @@ func registerNode(t *testing.T, s *clusterstate.State, name, zone string) *clust
 func settle(t *testing.T, s *clusterstate.State, cfg *Config, dead ...uint64) (_ *clusterstate.State, steps []string) {
 	t.Helper()
 	for range 20 {
-		cmd, err := decide(s, cfg, alive(s, dead...), "c1")
+		v := alive(s, dead...)
+		v.orchestrators = topology.Convert(cfg.Peers, Peer.listed)
+		cmd, err := decide(s, cfg, v, "c1")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,7 +10,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
@@ -21,10 +20,6 @@ const (
 	growthPause = 10 * time.Second
 	// growthRetry is the pause after a person has aborted a growth, or a disk was too small for it.
 	growthRetry = time.Hour
-	// maxDiskReserve bounds the disk space that a growth leaves free. It is twice that at which nodes refuse writes by default.
-	maxDiskReserve = 2 << 30
-	// diskShortage ends the failure of a growth for which a disk was too small.
-	diskShortage = " has too little free disk space"
 )
 
 // growNamespaces returns the command that begins the next growth, or that says why none begins.
@@ -68,7 +63,7 @@ func nextGrowth(s *clusterstate.State, v view, lacking []*topology.Namespace) (_
 		if !v.healthy(n.Incarnation) || !v.fresh(n.Incarnation) {
 			return nil, ""
 		}
-		if v.shortOfDisk(n.Incarnation) {
+		if v.disk(n.Incarnation).Low() {
 			return nil, fmt.Sprintf("no replicas are added while %s%s: free some, or add a node", n.Name, diskShortage)
 		}
 	}
@@ -114,6 +109,14 @@ func beginGrowth(s *clusterstate.State, v view, ns *topology.Namespace) (_ *topo
 	if err != nil {
 		return nil, fmt.Sprintf("no replicas are added yet: %s", err)
 	}
+	known, err := checkReplicasFit(t, ns, wanted.N, v, v.held)
+	if !known {
+		return nil, "" // the nodes are being asked
+	}
+	if err != nil {
+		return nil, fmt.Sprintf("namespace %s gets no more replicas, because they would not fit on the disks: "+
+			"add disk space or a node, or keep its N with kvctl namespace set %[1]s --n %d", ns.Name, ns.N)
+	}
 	next.NChoice = ns.NChoice
 	what := fmt.Sprintf("grows with the cluster: the number of replicas goes from %d to %d", ns.N, wanted.N)
 	if set.N == nil {
@@ -139,16 +142,6 @@ func abortedGrowth(s *clusterstate.State, v view, meets func(*clusterstate.Opera
 	return nil
 }
 
-// shortOfDisk reports whether a node refuses writes for lack of disk space, or would do so soon.
-func (v view) shortOfDisk(incarnation uint64) bool {
-	st := v.status(incarnation)
-	if a := topology.AvailabilityOf(nil, st); a.Has(adminv1.Limitation_KIND_STORES_NO_VALUES) {
-		return true
-	}
-	total := st.GetDiskUsedBytes() + st.GetDiskAvailableBytes()
-	return st.GetDiskAvailableBytes() < min(total/10, maxDiskReserve)
-}
-
 // stopGrowth returns the command that aborts a growth which cannot end. Until then writes need the new replicas, too, and no dead node
 // can be replaced.
 func stopGrowth(s *clusterstate.State, v view) *topologyv1.Command {
@@ -161,7 +154,7 @@ func stopGrowth(s *clusterstate.State, v view) *topologyv1.Command {
 		switch {
 		case v.gone(t, n.Incarnation) || v.dead(t, n.Incarnation):
 			return abortGrowth(t, op, n.Name+" is down")
-		case v.fresh(n.Incarnation) && v.shortOfDisk(n.Incarnation):
+		case v.fresh(n.Incarnation) && v.disk(n.Incarnation).Low():
 			return abortGrowth(t, op, n.Name+diskShortage)
 		}
 	}

@@ -58,7 +58,7 @@ func (g *growing) view() view {
 	status := v.status
 	v.status = func(inc uint64) *adminv1.NodeStatus {
 		st := status(inc)
-		st.DiskUsedBytes, st.DiskAvailableBytes = 50<<30, 50<<30
+		st.DiskUsedBytes, st.DiskAvailableBytes, st.DiskReserveBytes = 10<<30, 90<<30, 2<<30
 		if slices.Contains(g.full, inc) {
 			st.DiskAvailableBytes = 1500 << 20
 		}

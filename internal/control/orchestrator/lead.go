@@ -31,8 +31,8 @@ func (o *Orchestrator) led() bool {
 // leaderAddress returns the address of the leader, if it is another orchestrator.
 func (o *Orchestrator) leaderAddress() (string, bool) {
 	name, ok := o.raft.Leader()
-	for _, p := range o.cfg.Peers {
-		if ok && p.Name == name && name != o.cfg.Name {
+	for _, p := range o.members() {
+		if ok && p.Name == name && name != o.cfg.Name && p.Address != "" {
 			return p.Address, true
 		}
 	}
@@ -71,12 +71,17 @@ func (o *Orchestrator) lead(run context.Context) {
 	}
 }
 
+// syncsPerProposal is how many syncs a proposal may wait for: a probe and the two of a commit, at the leader and then at a follower.
+const syncsPerProposal = 6
+
 // proposeTimeout bounds one proposal of the control loop.
-const proposeTimeout = 5 * time.Second
+func (o *Orchestrator) proposeTimeout() time.Duration {
+	return 5*time.Second + syncsPerProposal*o.raft.Disk().Level.Limit()
+}
 
 // takeOver waits until this orchestrator has applied everything that was committed before it led.
 func (o *Orchestrator) takeOver(run context.Context) {
-	ctx, cancel := context.WithTimeout(run, proposeTimeout)
+	ctx, cancel := context.WithTimeout(run, o.proposeTimeout())
 	defer cancel()
 	term := o.raft.Status().Term
 	if err := o.raft.Barrier(ctx); err != nil {
@@ -174,6 +179,7 @@ func (o *Orchestrator) step(run context.Context) {
 		o.health.probeAllNow()
 	}
 	state, view := o.machine.state.Load(), o.health.view()
+	view.orchestrators = listed(o.members())
 	view.held = func() placement.Holdings { return o.measuring.held(run, state.Topology) }
 	if state != nil {
 		o.copies.observe(o.leading.Load(), state.Topology)
@@ -187,10 +193,13 @@ func (o *Orchestrator) step(run context.Context) {
 	if cmd == nil && state != nil {
 		cmd = o.scaling.next(state, view)
 	}
+	if cmd == nil && state != nil {
+		cmd = o.lossForecast.next(state, view, o.workers.Go)
+	}
 	if cmd == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(run, proposeTimeout)
+	ctx, cancel := context.WithTimeout(run, o.proposeTimeout())
 	defer cancel()
 	var refused *topology.Refusal
 	switch _, err := o.propose(ctx, cmd); {

@@ -98,6 +98,10 @@ func (o *Orchestrator) ofState(value func(*clusterstate.State) float64) func() f
 func (o *Orchestrator) describe(reg prometheus.Registerer) {
 	gauge := func(name, help string, f func() float64) { registerGauge(reg, "orchestrator", name, help, f) }
 	gauge("leader", "1 while this orchestrator leads.", func() float64 { return oneIf(o.leads()) })
+	gauge("slow_disk_seconds", "How long a sync takes while the disk keeps being slow, and otherwise 0.", func() float64 {
+		disk := o.raft.Disk()
+		return oneIf(disk.Chronic > 0) * disk.Delay.Seconds()
+	})
 	gauge("term", "Raft term.", func() float64 { return float64(o.raft.Status().Term) })
 	gauge("applied_index", "Last entry of the Raft log that was applied.", func() float64 { return float64(o.raft.Status().Applied) })
 	gauge("epoch", "Epoch of the agreed topology.", o.ofState(func(s *clusterstate.State) float64 { return float64(s.Topology.Epoch) }))
@@ -131,6 +135,9 @@ func (o *Orchestrator) describeRing(reg prometheus.Registerer) {
 	gauge("copies_out_of_sync", "Copies of vnodes on reporting nodes that are not in sync, of namespaces whose writes wait for them.", func(s *clusterstate.State) float64 {
 		_, out := countCopies(s.Topology)
 		return float64(out)
+	})
+	gauge("node_loss_does_not_fit", "1 while the other nodes lack the disk space to replace a node if it fails.", func(s *clusterstate.State) float64 {
+		return oneIf(s.Condition(clusterstate.ConditionHeadroom) != "")
 	})
 	gauge("moves_left", "Moves of the operation under way that are not done.", func(s *clusterstate.State) float64 {
 		if op := s.Active(); op != nil {

@@ -266,7 +266,7 @@ func beginMoves(s *clusterstate.State, v view) *topologyv1.Command {
 func firstPhase(op *clusterstate.Operation, t *topology.Topology, m clusterstate.Move, v view) (_ topology.Slot, waitsFor string) {
 	vnode := &t.Ring[m.Vnode]
 	cur := vnode.Slots[m.Slot]
-	stranded := v.stranded(t, cur)
+	stranded := v.abandoned(t, m.Vnode, m.Slot)
 	if vnode.Moving() >= 0 && !stranded && !mutant.On("two-transitions") {
 		return topology.Slot{}, "another slot of the vnode is moving"
 	}
@@ -277,6 +277,8 @@ func firstPhase(op *clusterstate.Operation, t *topology.Topology, m clusterstate
 	switch {
 	case !v.healthy(next.Incoming):
 		return next, t.NodeName(next.Incoming) + " is not healthy"
+	case v.disk(next.Incoming).Low():
+		return next, t.NodeName(next.Incoming) + diskShortage
 	case stranded && (next.Incoming == cur.Node || !hasSlot(vnode, next.Incoming)):
 		return v.reassign(t, m.Vnode, m.Slot, next.Incoming)
 	case hasSlot(vnode, next.Incoming):
@@ -332,7 +334,7 @@ func endOperation(s *clusterstate.State, v view) *topologyv1.Command {
 		}
 	case op.State == clusterstate.Aborting && !slices.ContainsFunc(op.Moves, func(m clusterstate.Move) bool {
 		slot := s.Topology.Ring[m.Vnode].Slots[m.Slot]
-		return !m.Done && slot.Phase != topology.Stable && !v.stranded(s.Topology, slot)
+		return !m.Done && slot.Phase != topology.Stable && !v.stranded(s.Topology, slot) && !v.starved(s.Topology, m.Vnode, m.Slot)
 	}):
 		end.State = topologyv1.Operation_STATE_ABORTED
 		what[0] = fmt.Sprintf("operation %d is aborted: %s", op.ID, op.Title)

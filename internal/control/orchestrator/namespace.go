@@ -273,7 +273,10 @@ func (s controlService) UpdateNamespace(ctx context.Context, r *adminv1.UpdateNa
 			return nil, err
 		}
 		cmd, warnings, err = updateNamespace(t, r.GetName(), set, r.GetAllowEventual())
-		return cmd, err
+		if err != nil {
+			return nil, err
+		}
+		return cmd, s.o.checkNFits(ctx, t, r.GetName(), set.N)
 	})
 	if err != nil {
 		return nil, err

@@ -28,6 +28,9 @@ func (s controlService) StartOperation(ctx context.Context, r *adminv1.StartOper
 			return nil, kverror.Errorf(codes.Aborted, topology.ReasonEpochChanged, "the topology has changed: the plan was made for epoch %s, and the topology is at epoch %s; make a new plan",
 				topology.EpochString(r.GetEpoch()), topology.EpochString(t.Epoch)).With("epoch", t.Epoch).With("expected_epoch", r.GetEpoch())
 		}
+		if err := checkMovesFit(state.Topology, op.GetMoves(), s.o.health.view()); err != nil {
+			return nil, err
+		}
 		return &topologyv1.Command{
 			ExpectEpoch: r.GetEpoch(),
 			Change:      &topologyv1.Change{Subject: "operation", Name: op.GetKind(), What: fmt.Sprintf("begun: %s, %d moves", op.GetTitle(), len(op.GetMoves()))},

@@ -111,7 +111,7 @@ func (l *operatorLoop) publish(ctx context.Context, notes []string) {
 }
 
 func (l *operatorLoop) record(ctx context.Context, cmd *topologyv1.Command) (agreed bool) {
-	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, l.o.proposeTimeout())
 	defer cancel()
 	err := l.o.behind(ctx)
 	if err == nil {

@@ -17,7 +17,7 @@ import (
 
 // observe returns what the operator has to know about the cluster.
 func (l *operatorLoop) observe(ctx context.Context) provision.Cluster {
-	orchestrators := l.o.observeAll(ctx, statusTimeout)
+	orchestrators := l.o.observeAll(ctx, l.o.members(), statusTimeout)
 	s, v := l.o.machine.state.Load(), l.o.health.view()
 	c := describeNodes(s, v)
 	c.NotReady = func() string { return l.o.notReady(ctx, s, v) }
@@ -101,7 +101,7 @@ func (o *Orchestrator) notReady(ctx context.Context, s *clusterstate.State, v vi
 	if i := slices.IndexFunc(t.Nodes, func(n topology.Node) bool { return !v.healthy(n.Incarnation) }); i >= 0 {
 		return fmt.Sprintf("node %s is not healthy", t.Nodes[i].Name)
 	}
-	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, o.proposeTimeout())
 	defer cancel()
 	var asking errgroup.Group
 	asking.SetLimit(16)
@@ -135,7 +135,9 @@ func (o *Orchestrator) askBehind(ctx context.Context, t *topology.Topology, addr
 		return "", err
 	}
 	for _, l := range resp.GetStatus().GetLimitations() {
-		if l.GetKind() != adminv1.Limitation_KIND_OVERLOADED { // the upgrade may be the cure
+		switch l.GetKind() {
+		case adminv1.Limitation_KIND_OVERLOADED, adminv1.Limitation_KIND_SLOW_DISK, adminv1.Limitation_KIND_SLOW_NETWORK: // the upgrade may be the cure
+		default:
 			return l.GetReason(), nil
 		}
 	}

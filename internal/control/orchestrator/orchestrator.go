@@ -50,13 +50,15 @@ type Orchestrator struct {
 	load      loadHistory
 	scaling   scaling
 	measuring measuring
-	copies    copyWatch
-	backups   backups
-	archive   archive
-	cutovers  *cutover.Runner
-	positions *witness.Keeper
-	reported  reported
-	gossip    *gossip.Gossip
+	// lossForecast finds out whether the loss of a node would fit on the disks.
+	lossForecast lossForecast
+	copies       copyWatch
+	backups      backups
+	archive      archive
+	cutovers     *cutover.Runner
+	positions    *witness.Keeper
+	reported     reported
+	gossip       *gossip.Gossip
 
 	listener, adminListener net.Listener
 	server                  *grpc.Server
@@ -80,10 +82,12 @@ type Orchestrator struct {
 	// lastEarlyProbe is when the control loop last had the nodes probed early. Only the control loop uses
 	// it.
 	lastEarlyProbe time.Time
-	stopping       chan struct{}
-	stopOnce       sync.Once
-	cancel         context.CancelFunc
-	workers        sync.WaitGroup
+	// membership holds a token while the leader changes the orchestrators.
+	membership chan struct{}
+	stopping   chan struct{}
+	stopOnce   sync.Once
+	cancel     context.CancelFunc
+	workers    sync.WaitGroup
 }
 
 // Start starts an orchestrator and returns once it takes part in Raft.
@@ -99,6 +103,7 @@ func Start(cfg Config) (*Orchestrator, error) {
 	o := &Orchestrator{
 		cfg: cfg, transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger}, started: time.Now(),
 		machine: &machine{seams: cfg.Seams, fatal: cfg.Fatal}, stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
+		membership: make(chan struct{}, 1),
 	}
 	self, _ := cfg.Self()
 	o.transport.Ports = &port.Set{
@@ -193,7 +198,9 @@ func (o *Orchestrator) open(run context.Context) error {
 	self, _ := o.cfg.Self()
 	o.workers.Go(func() { o.transport.Security.FindExposure(run, o.listener, self.Address) })
 	o.workers.Go(func() { o.lead(run) })
+	o.workers.Go(func() { o.abdicateWhenSlow(run) })
 	o.workers.Go(func() { o.keepVersion(run) })
+	o.workers.Go(func() { o.keepMembership(run) })
 	o.workers.Go(func() { o.startGossipAndProbes(run) })
 	o.workers.Go(func() { o.backups.run(run) })
 	o.workers.Go(func() { o.archive.run(run) })
@@ -220,7 +227,7 @@ func (o *Orchestrator) openRaft() error {
 		group = r.Topology.Recovery
 	}
 	o.raft, err = raftgroup.Open(raftgroup.Config{
-		Name: o.cfg.Name, Servers: servers, Group: group, FS: o.cfg.Seams.FS, Dir: o.cfg.DataDir, Streams: streams,
+		Name: o.cfg.Name, Servers: servers, Join: o.cfg.Join, Group: group, FS: o.cfg.Seams.FS, Dir: o.cfg.DataDir, Streams: streams,
 		HeartbeatTimeout: o.cfg.ElectionTimeout, ElectionTimeout: o.cfg.ElectionTimeout, LeaderLease: o.cfg.ElectionTimeout / 2,
 		Logger: o.cfg.Logger, Fatal: o.cfg.Fatal, CheckCommand: o.machine.checkCommand,
 	}, o.machine)
@@ -270,8 +277,8 @@ func (o *Orchestrator) startGossip() error {
 		Transport: transport, Logger: o.cfg.Logger, Meta: gossip.Meta{Epoch: o.machine.topology().Epoch}, SecretKey: o.cfg.gossipKey(),
 		Seeds: func() []string {
 			var out []string
-			for _, p := range o.cfg.Peers {
-				if p.Name != o.cfg.Name {
+			for _, p := range o.members() {
+				if p.Name != o.cfg.Name && p.GossipAddress != "" {
 					out = append(out, p.GossipAddress)
 				}
 			}
@@ -332,7 +339,7 @@ func (o *Orchestrator) follow(guard *access.Guard) {
 // handOver makes another orchestrator the leader if this one leads, so that the others do not have
 // to notice its end first.
 func (o *Orchestrator) handOver() {
-	if !o.raft.IsLeader() || len(o.cfg.Peers) == 1 {
+	if !o.raft.IsLeader() || len(voters(o.members())) == 1 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), o.cfg.ElectionTimeout)

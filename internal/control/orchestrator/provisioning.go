@@ -25,7 +25,7 @@ type Provisioner interface {
 
 // launchFor returns the command that requests a node to replace a dead one. wait is true if one is
 // already on its way, even for another reason, or has registered and is not known to be healthy
-// yet. If launches have failed recently, it returns neither.
+// yet. If launches have failed recently, or the launched node's disk is too small, it returns neither.
 func launchFor(s *clusterstate.State, d *topology.Node, v view) (_ *topologyv1.Command, wait bool) {
 	failed := false
 	for _, p := range s.Provisions {
@@ -37,6 +37,9 @@ func launchFor(s *clusterstate.State, d *topology.Node, v view) (_ *topologyv1.C
 		}
 		// A launched node that has slots serves elsewhere: the dead node had returned for a while.
 		came := s.Topology.Node(p.Incarnation) != nil && !s.Topology.HasDataOn(p.Incarnation) && !v.dead(s.Topology, p.Incarnation)
+		if came && !holdsAllOf(s, s.Topology.Node(p.Incarnation), d, v.disks(s.Topology), v) {
+			return nil, false // the next one would be as small
+		}
 		if !p.State.Ended() || came {
 			return nil, true
 		}
@@ -45,7 +48,11 @@ func launchFor(s *clusterstate.State, d *topology.Node, v view) (_ *topologyv1.C
 	if failed && !mayLaunch(s, v) {
 		return nil, false
 	}
-	return askLaunch(s, clusterstate.Provision{Zone: d.Zone, Replaces: d.Incarnation, Why: fmt.Sprintf("in the place of %s, which is dead", d.Name)}, "recovery"), false
+	why := fmt.Sprintf("in the place of %s, which is dead", d.Name)
+	if v.slowFor(d.Incarnation) > 0 {
+		why = fmt.Sprintf("in the place of %s, which is slow", d.Name)
+	}
+	return askLaunch(s, clusterstate.Provision{Zone: d.Zone, Replaces: d.Incarnation, Why: why}, "recovery"), false
 }
 
 // askLaunch returns the command that requests the launch of a node.
@@ -388,7 +395,7 @@ func (p *provisioning) call(ctx context.Context, was clusterstate.Provision) {
 
 // note proposes the result of a call, unless the provision has ended meanwhile.
 func (p *provisioning) note(ctx context.Context, id uint64, outcome func(*clusterstate.Provision) (clusterstate.ProvisionState, string)) {
-	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, p.o.proposeTimeout())
 	defer cancel()
 	_, err := p.o.change(ctx, func(s *clusterstate.State) (*topologyv1.Command, error) {
 		now := s.Provision(id)

@@ -31,7 +31,8 @@ type measuring struct {
 		sync.Mutex
 		asked   time.Time
 		running bool
-		epoch   uint64 // that the holdings were measured in
+		of      *topology.Topology // that the holdings were measured in
+		at      time.Time
 		held    placement.Holdings
 	}
 }
@@ -45,10 +46,19 @@ func (m *measuring) held(run context.Context, t *topology.Topology) placement.Ho
 		m.mu.running, m.mu.asked = true, time.Now()
 		m.o.workers.Go(func() { m.measure(run, t) })
 	}
-	if m.mu.epoch != t.Epoch {
+	if m.mu.of == nil {
+		return nil
+	}
+	// Namespaces grow one after the other, each in epochs of its own. They must not wait for a measurement each.
+	recent := time.Since(m.mu.at) < measureEvery && sameNamespaces(m.mu.of, t)
+	if m.mu.of.Epoch != t.Epoch && !recent {
 		return nil
 	}
 	return m.mu.held
+}
+
+func sameNamespaces(a, b *topology.Topology) bool {
+	return slices.EqualFunc(a.Namespaces, b.Namespaces, func(x, y topology.Namespace) bool { return x.ID == y.ID })
 }
 
 // measure asks all members. If one does not answer, nothing is known.
@@ -56,7 +66,7 @@ func (m *measuring) measure(run context.Context, t *topology.Topology) {
 	held, err := m.o.measure(run, t)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.mu.running, m.mu.epoch, m.mu.held = false, t.Epoch, held
+	m.mu.running, m.mu.of, m.mu.at, m.mu.held = false, t, time.Now(), held
 	if err != nil && run.Err() == nil {
 		m.o.cfg.Logger.Warn("could not measure what vnodes hold", "err", err)
 	}
@@ -134,6 +144,9 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 	next, err := placement.Place(t, placement.StrategyOf(&settings), nodes, held)
 	if err != nil {
 		return nil // there are enough nodes for the present slots
+	}
+	if tooSmall(s, next, v.disks(t), v) != nil {
+		return nil
 	}
 	after, left := measure(next)
 	moves := placement.Moves(current, next)

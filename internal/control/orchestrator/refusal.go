@@ -22,6 +22,9 @@ func (o *Orchestrator) refusal() error {
 		}
 		return absent(a)
 	}
+	if err := o.removed(); err != nil {
+		return err
+	}
 	if !o.led() {
 		return errors.New("the orchestrators have no leader: an election is in progress, or less than a majority of them is running with their data. Start the others; if a majority of them is lost with its disks, run kvctl recover")
 	}
@@ -61,7 +64,12 @@ func absent(a *raftgroup.Absence) error {
 		return "; " + strings.Join(names, ", ") + " " + do
 	}
 	silent := names(a.Silent, "does not answer", "do not answer")
-	if !a.Joins {
+	switch {
+	case a.CatchingUp:
+		return errors.New("this orchestrator has started with an empty data directory, and is receiving the data of the others")
+	case a.Stranger:
+		return errors.New("the data directory of this orchestrator is empty, and it is not one of the cluster's orchestrators: add it with kvctl orchestrator add, or kvctl orchestrator replace")
+	case !a.Joins:
 		return fmt.Errorf("the data directory of this orchestrator is empty, and a new cluster begins once all of its orchestrators are running%s", silent)
 	}
 	return fmt.Errorf("the data directory of this orchestrator is empty: it votes again once a majority of the orchestrators is running with their data%s%s. Start the others; if a majority of them is lost with its disks, run kvctl recover",

@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/space"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -31,10 +32,14 @@ func recoverNodes(s *clusterstate.State, v view) *topologyv1.Command {
 		if d := deadSpare(s, v); d != nil {
 			return startRecovery(s, []*topology.Node{d}, fmt.Sprintf("%s, without slots, is dead and leaves", d.Name), placement.Of(t), v)
 		}
-		return condition(s, clusterstate.ConditionRecovery, "recovery", "", "no dead node has to be replaced any longer")
+		if cmd := condition(s, clusterstate.ConditionRecovery, "recovery", "", "no dead node has to be replaced any longer"); cmd != nil {
+			return cmd
+		}
+		return replaceSlow(s, v)
 	}
 	d := dead[0]
-	if spare := spareFor(s, d, v); spare != nil {
+	disks := v.disks(t)
+	if spare := spareFor(s, d, disks, v); spare != nil {
 		next := placement.Substitute(placement.Of(t), d.Incarnation, spare.Incarnation)
 		return startRecovery(s, dead[:1], fmt.Sprintf("%s takes the place of %s, which is dead", spare.Name, d.Name), next, v)
 	}
@@ -45,11 +50,15 @@ func recoverNodes(s *clusterstate.State, v view) *topologyv1.Command {
 	}
 	// Vnodes lack a replica meanwhile, so no slot moves for the sake of copysets. The next node that joins completes the dead one's sets.
 	next, err := placement.Place(t, placement.StrategyEven, survivors(t, v), nil)
-	if err == nil {
-		return startRecovery(s, dead, fmt.Sprintf("the other nodes take over from %s, which is dead", nodeNames(dead)), next, v)
+	if err != nil {
+		return condition(s, clusterstate.ConditionRecovery, "recovery",
+			fmt.Sprintf("%s is dead, and there is no node to replace it: add one, which is used as soon as it registers, or start %s again", d.Name, d.Name), "")
 	}
-	return condition(s, clusterstate.ConditionRecovery, "recovery",
-		fmt.Sprintf("%s is dead, and there is no node to replace it: add one, which is used as soon as it registers, or start %s again", d.Name, d.Name), "")
+	if tooSmall(s, next, disks, v) != nil {
+		return condition(s, clusterstate.ConditionRecovery, "recovery",
+			fmt.Sprintf("%s is dead, and the other nodes have too little disk space for its replicas: add a node, which is used as soon as it registers, or start %s again", d.Name, d.Name), "")
+	}
+	return startRecovery(s, dead, fmt.Sprintf("the other nodes take over from %s, which is dead", nodeNames(dead)), next, v)
 }
 
 // dead reports whether a node has to be replaced. It was given up for lost, or has been unhealthy
@@ -113,8 +122,8 @@ func unblock(s *clusterstate.State, v view) *topologyv1.Command {
 	}
 	t := s.Topology
 	why := ""
-	if op.Kind == kindRecover && op.Left() > 0 && slices.ContainsFunc(op.Remove, v.healthy) {
-		why = "the node that was considered dead has returned"
+	if op.Kind == kindRecover && op.Left() > 0 && slices.ContainsFunc(op.Remove, v.well) {
+		why = "the node that was considered dead or slow works again"
 	}
 	if i := slices.IndexFunc(op.Moves, func(m clusterstate.Move) bool { return !m.Done && v.dead(t, m.To) }); i >= 0 {
 		why = fmt.Sprintf("%s is dead, and slots were to move to it", t.NodeName(op.Moves[i].To))
@@ -134,17 +143,17 @@ func unblock(s *clusterstate.State, v view) *topologyv1.Command {
 		}}})
 }
 
-// spares returns the healthy data nodes without slots, the newest of each name.
+// spares returns the healthy data nodes without slots, the newest of each name, unless they are slower than most.
 func spares(t *topology.Topology, v view) []*topology.Node {
 	return t.NodesWhere(func(n *topology.Node) bool {
-		return n.Role == topology.Data && v.healthy(n.Incarnation) && !t.HasDataOn(n.Incarnation) && t.Resolve(n.Name) == n
+		return n.Role == topology.Data && v.healthy(n.Incarnation) && !t.HasDataOn(n.Incarnation) && t.Resolve(n.Name) == n && !v.slowerThanMost(t, n.Incarnation)
 	})
 }
 
-// spareFor returns the best spare to replace a dead node, or nil. It prefers the one that was
+// spareFor returns the best spare with the disk space to replace a dead node, or nil. It prefers the one that was
 // launched for that, then one in the same zone, then one in another zone if that puts no two
 // replicas into one zone needlessly.
-func spareFor(s *clusterstate.State, d *topology.Node, v view) *topology.Node {
+func spareFor(s *clusterstate.State, d *topology.Node, disks *space.Cluster, v view) *topology.Node {
 	rank := func(n *topology.Node) int {
 		launched := slices.IndexFunc(s.Provisions, func(p clusterstate.Provision) bool { return p.Kind == clusterstate.Launch && p.Node == n.Name })
 		switch {
@@ -155,7 +164,7 @@ func spareFor(s *clusterstate.State, d *topology.Node, v view) *topology.Node {
 		}
 		return 2
 	}
-	all := slices.DeleteFunc(spares(s.Topology, v), func(n *topology.Node) bool { return !mayTakeOver(s.Topology, n, d) })
+	all := slices.DeleteFunc(spares(s.Topology, v), func(n *topology.Node) bool { return !mayTakeOver(s.Topology, n, d) || !holdsAllOf(s, n, d, disks, v) })
 	if len(all) == 0 {
 		return nil
 	}
@@ -164,6 +173,11 @@ func spareFor(s *clusterstate.State, d *topology.Node, v view) *topology.Node {
 		return nil // the remaining nodes can keep the replicas in separate zones
 	}
 	return best
+}
+
+// holdsAllOf reports whether a spare has the disk space for all slots of another node.
+func holdsAllOf(s *clusterstate.State, spare, from *topology.Node, disks *space.Cluster, v view) bool {
+	return tooSmall(s, placement.Substitute(placement.Of(s.Topology), from.Incarnation, spare.Incarnation), disks, v) == nil
 }
 
 // mayTakeOver reports whether all slots of a node would be in their regions on another one.
@@ -217,6 +231,11 @@ func startRecovery(s *clusterstate.State, dead []*topology.Node, title string, n
 		why = "was given up for lost"
 	}
 	cmd := startOperation(s, op, "recovery", dead[0].Name, fmt.Sprintf("%s, #%d, %s: %s (%d moves)", dead[0].Name, dead[0].Incarnation, why, title, len(op.Moves)))
+	if s.Condition(clusterstate.ConditionRecovery) != "" { // it no longer waits for a node
+		cmd.Mutations = append(cmd.Mutations, &topologyv1.Mutation{Kind: &topologyv1.Mutation_SetCondition{
+			SetCondition: &topologyv1.SetCondition{Kind: clusterstate.ConditionRecovery},
+		}})
+	}
 	if mutant.On("end-before-whole") {
 		cmd.Mutations = append(cmd.Mutations, endRemoved(s, &op, op.Remove)...)
 	}
@@ -240,7 +259,10 @@ const kindJoin = "join"
 // nodes that are being launched, so that all join together.
 func joinSpares(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
-	if !t.Settings.JoinsAuto() || s.Active() != nil || !v.knows(t) || frozen(t, v) != "" || len(deadNodes(t, v)) > 0 {
+	if !t.Settings.JoinsAuto() {
+		return noteJoinObstacle(s, "")
+	}
+	if s.Active() != nil || !v.knows(t) || frozen(t, v) != "" || len(deadNodes(t, v)) > 0 {
 		return nil
 	}
 	if slices.ContainsFunc(s.Provisions, func(p clusterstate.Provision) bool {
@@ -248,32 +270,57 @@ func joinSpares(s *clusterstate.State, v view) *topologyv1.Command {
 	}) {
 		return nil
 	}
-	nodes := placement.Members(t)
-	var names []string
-	for _, n := range spares(t, v) {
-		if !s.HeldBack(n.Incarnation) {
-			nodes = append(nodes, placement.NodeOf(n))
-			names = append(names, n.Name)
-		}
-	}
-	if len(names) == 0 {
-		return nil
+	joining := slices.DeleteFunc(spares(t, v), func(n *topology.Node) bool { return s.HeldBack(n.Incarnation) })
+	if len(joining) == 0 {
+		return noteJoinObstacle(s, "")
 	}
 	held, known := v.holdings(t)
 	if !known && degraded(t, v) == "" {
 		return nil // nodes are being asked; where one cannot answer, the numbers of slots count
 	}
-	next, err := placement.Place(t, placement.StrategyOf(&t.Settings), nodes, held)
-	if err != nil {
-		return nil // there were enough before
+	joining, moves, obstacle := planJoin(s, joining, held, v)
+	if len(moves) == 0 { // there are more nodes than slots, or the disks are too small
+		return noteJoinObstacle(s, obstacle)
 	}
-	moves := placement.Moves(placement.Of(t), next)
-	if len(moves) == 0 {
-		return nil // there are more nodes than slots
-	}
+	names := topology.Convert(joining, func(n *topology.Node) string { return n.Name })
 	title := strings.Join(names, ", ") + " join"
 	if len(names) == 1 {
 		title += "s"
 	}
 	return startOperation(s, clusterstate.Operation{Kind: kindJoin, Title: title, Moves: moves}, "capacity", eventName(names), fmt.Sprintf("%s (%d moves)", title, len(moves)))
+}
+
+func noteJoinObstacle(s *clusterstate.State, obstacle string) *topologyv1.Command {
+	return condition(s, clusterstate.ConditionJoin, "capacity", obstacle, "no spare waits for disk space any longer")
+}
+
+// planJoin returns the spares that have the disk space for their share, and the moves by which they join. If there are none, obstacle
+// may say why.
+func planJoin(s *clusterstate.State, spares []*topology.Node, held placement.Holdings, v view) (joining []*topology.Node, _ []clusterstate.Move, obstacle string) {
+	t := s.Topology
+	disks := v.disks(t)
+	for joining = spares; len(joining) > 0; {
+		nodes := append(placement.Members(t), topology.Convert(joining, placement.NodeOf)...)
+		var small *topology.Node
+		for _, strategy := range placement.JoinStrategies(placement.StrategyOf(&t.Settings)) {
+			next, err := placement.Place(t, strategy, nodes, held)
+			if err != nil {
+				return nil, nil, obstacle // there were enough before
+			}
+			small = tooSmall(s, next, disks, v)
+			if small == nil {
+				return joining, placement.Moves(placement.Of(t), next), ""
+			}
+			if slices.Contains(joining, small) {
+				break // the other strategies only spare the members
+			}
+		}
+		obstacle = fmt.Sprintf("spares get no slots, because %s has too little free disk space for its share: add disk space, or another node", small.Name)
+		i := slices.Index(joining, small)
+		if i < 0 {
+			break
+		}
+		joining = slices.Delete(joining, i, i+1)
+	}
+	return nil, nil, obstacle
 }

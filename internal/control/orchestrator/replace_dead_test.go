@@ -497,7 +497,7 @@ func TestTheNodeComesBackInTheMiddle(t *testing.T) {
 	}
 	s, what = next(t, s, cfg, o.view()) // moves begin, and cannot be taken back
 	s, did := play(t, s, cfg, func(*observed) {})
-	happened(t, did, "is aborted: the node that was considered dead has returned")
+	happened(t, did, "is aborted: the node that was considered dead or slow works again")
 	if s.Active() != nil || s.Topology.Node(2) == nil || len(s.Provisions) != 0 {
 		t.Errorf("after %q and %q: %+v", what, did, s.Operations)
 	}

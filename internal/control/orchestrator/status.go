@@ -8,6 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -29,17 +30,17 @@ func (s controlService) GetClusterStatus(ctx context.Context, _ *adminv1.GetClus
 	for _, n := range t.Nodes {
 		resp.Nodes = append(resp.Nodes, s.o.health.observed(n.Incarnation))
 	}
-	resp.Orchestrators = s.o.observeAll(ctx, statusTimeout)
+	resp.Orchestrators = s.o.observeAll(ctx, s.o.members(), statusTimeout)
 	return resp, nil
 }
 
-// observeAll returns the status of every orchestrator.
-func (o *Orchestrator) observeAll(ctx context.Context, timeout time.Duration) []*adminv1.ObservedOrchestrator {
+// observeAll returns the status of each of some orchestrators.
+func (o *Orchestrator) observeAll(ctx context.Context, members []member, timeout time.Duration) []*adminv1.ObservedOrchestrator {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	out := make([]*adminv1.ObservedOrchestrator, len(o.cfg.Peers))
+	out := make([]*adminv1.ObservedOrchestrator, len(members))
 	var wg sync.WaitGroup
-	for i, p := range o.cfg.Peers {
+	for i, p := range members {
 		wg.Go(func() { out[i] = o.observe(ctx, p) })
 	}
 	wg.Wait()
@@ -47,22 +48,28 @@ func (o *Orchestrator) observeAll(ctx context.Context, timeout time.Duration) []
 }
 
 // observe returns the status of an orchestrator.
-func (o *Orchestrator) observe(ctx context.Context, p Peer) *adminv1.ObservedOrchestrator {
-	out := &adminv1.ObservedOrchestrator{Name: p.Name}
-	if p.Name == o.cfg.Name {
+func (o *Orchestrator) observe(ctx context.Context, m member) *adminv1.ObservedOrchestrator {
+	out := &adminv1.ObservedOrchestrator{Name: m.Name, Joining: !m.voter}
+	if m.Name == o.cfg.Name {
 		out.Reachable, out.Status = true, o.status()
-		return out
+	} else if status, err := o.statusAt(ctx, m.Address); err == nil && status.GetName() == m.Name {
+		out.Reachable, out.Status = true, status
 	}
-	cc, err := o.transport.NewConn(p.Address)
+	return out
+}
+
+// statusAt returns the status of the orchestrator at an address.
+func (o *Orchestrator) statusAt(ctx context.Context, address string) (*adminv1.OrchestratorStatus, error) {
+	if err := rpc.CheckAddress(address, true); err != nil {
+		return nil, err
+	}
+	cc, err := o.transport.NewConn(address)
 	if err != nil {
-		return out
+		return nil, err
 	}
 	defer cc.Close()
 	resp, err := adminv1.NewStatusServiceClient(cc).GetOrchestratorStatus(ctx, &adminv1.GetOrchestratorStatusRequest{})
-	if err == nil {
-		out.Reachable, out.Status = true, resp.GetStatus()
-	}
-	return out
+	return resp.GetStatus(), err
 }
 
 // statusService reports the status of this process.
@@ -77,11 +84,15 @@ func (s statusService) GetOrchestratorStatus(context.Context, *adminv1.GetOrches
 
 func (o *Orchestrator) status() *adminv1.OrchestratorStatus {
 	r := o.raft.Status()
+	self, _ := o.cfg.Self()
 	s := &adminv1.OrchestratorStatus{
 		Name: o.cfg.Name, RaftState: r.State, Leader: r.Leader, Term: r.Term, AppliedIndex: r.Applied,
 		UptimeMs: uint64(time.Since(o.started).Milliseconds()), Software: o.cfg.Software,
 		Access: o.transport.AccessStatus(), SupportsConditional: true, Level: uint32(o.cfg.Seams.version()), HeldVersion: uint32(o.cfg.HoldVersion),
+		RaftAddress: self.RaftAddress, FoundsAlone: len(o.cfg.Peers) == 1 && !o.cfg.Join,
 	}
+	disk := o.raft.Disk()
+	s.SlowSyncMs, s.SlowForMs = uint64(disk.Delay.Milliseconds()), uint64(disk.Chronic.Milliseconds())
 	if err := o.refusal(); err != nil {
 		s.Refusal = kverror.AsError(err).Message
 	}

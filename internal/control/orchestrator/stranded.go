@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
+	"github.com/kvasirdb/kvasir/internal/core/space"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -14,6 +15,11 @@ import (
 // filled from the other slots.
 func (v view) stranded(t *topology.Topology, s topology.Slot) bool {
 	return s.Phase == topology.WriteNewReadNone && v.gone(t, s.Incoming)
+}
+
+// abandoned reports whether another move of a slot may begin, because the slot is stranded or starved.
+func (v view) abandoned(t *topology.Topology, vnode uint32, slot int) bool {
+	return v.stranded(t, t.Ring[vnode].Slots[slot]) || (v.starved(t, vnode, slot) && v.othersCurrent(t, vnode, slot))
 }
 
 // reassign returns a stranded slot that moves to another node, or what that waits for. The node can
@@ -63,7 +69,7 @@ func (v view) tooFew(t *topology.Topology, vnode uint32, slot int, givenUp bool)
 	return ""
 }
 
-// refillStranded returns the command that gives stranded slots to other nodes. It does not wait for
+// refillStranded returns the command that gives stranded and starved slots to other nodes. It does not wait for
 // the active operation, because that may wait for these slots.
 func refillStranded(s *clusterstate.State, v view) *topologyv1.Command {
 	t := s.Topology
@@ -72,17 +78,30 @@ func refillStranded(s *clusterstate.State, v view) *topologyv1.Command {
 	}
 	b := batch{t: t}
 	var slots map[uint64]int
+	var disks *space.Cluster
+	var demand space.Demand
 	for i := range t.Ring {
 		vnode := &t.Ring[i]
 		j := vnode.Moving()
-		if j < 0 || !v.stranded(t, vnode.Slots[j]) || !v.dead(t, vnode.Slots[j].Incoming) {
+		if j < 0 || !v.abandoned(t, uint32(i), j) {
+			continue
+		}
+		former, starved := vnode.Slots[j].Incoming, v.starved(t, uint32(i), j)
+		if !starved && !v.dead(t, former) {
 			continue
 		}
 		if slots == nil {
-			slots = t.SlotCounts(t.Width())
+			slots, disks = t.SlotCounts(t.Width()), v.disks(t)
+			demand = pendingDemand(t, disks)
 		}
-		dead := vnode.Slots[j].Incoming
-		n := bestReplacement(s, uint32(i), j, slots, v)
+		bytes := disks.SlotBytes(uint32(i), 0)
+		n := bestReplacement(s, uint32(i), j, slots, v, func(n *topology.Node) bool {
+			disk := disks.Disk(n.Incarnation)
+			if n.Incarnation == vnode.Slots[j].Node && n.Incarnation != former {
+				return !disk.Low() // it deletes its outdated copy first
+			}
+			return disk.Fits(demand[n.Incarnation] + bytes)
+		})
 		if n == nil {
 			continue
 		}
@@ -91,15 +110,32 @@ func refillStranded(s *clusterstate.State, v view) *topologyv1.Command {
 			continue
 		}
 		slots[n.Incarnation]++
+		demand[n.Incarnation] += bytes
 		b.set(uint32(i), j, next)
-		b.count(n.Name, fmt.Sprintf("%s takes the place of %s, which died before it was filled", n.Name, t.NodeName(dead)))
+		if starved {
+			b.count(n.Name, fmt.Sprintf("%s takes the place of %s, which has too little free disk space", n.Name, t.NodeName(former)))
+		} else {
+			b.count(n.Name, fmt.Sprintf("%s takes the place of %s, which died before it was filled", n.Name, t.NodeName(former)))
+		}
 	}
 	return b.command("%s on %d vnodes")
 }
 
-// bestReplacement returns the best node for a stranded slot, or nil. It prefers zones without another slot of
+// pendingDemand returns the disk space for the slots that are moving.
+func pendingDemand(t *topology.Topology, disks *space.Cluster) space.Demand {
+	demand := space.Demand{}
+	for i := range t.Ring {
+		if j := t.Ring[i].Moving(); j >= 0 {
+			slot := t.Ring[i].Slots[j]
+			demand[slot.Incoming] += disks.SlotBytes(uint32(i), slot.Node)
+		}
+	}
+	return demand
+}
+
+// bestReplacement returns the best node on which a stranded slot fits, or nil. It prefers zones without another slot of
 // the vnode, and then nodes with few slots.
-func bestReplacement(s *clusterstate.State, vnode uint32, slot int, slots map[uint64]int, v view) (best *topology.Node) {
+func bestReplacement(s *clusterstate.State, vnode uint32, slot int, slots map[uint64]int, v view, fits func(*topology.Node) bool) (best *topology.Node) {
 	t := s.Topology
 	others := slices.Delete(slices.Clone(t.Ring[vnode].Slots), slot, slot+1)
 	rank := func(n *topology.Node) int {
@@ -114,7 +150,7 @@ func bestReplacement(s *clusterstate.State, vnode uint32, slot int, slots map[ui
 		n := &t.Nodes[i]
 		switch {
 		case n.Role != topology.Data, !v.healthy(n.Incarnation), n.LostEpoch != 0, t.Resolve(n.Name) != n, s.HeldBack(n.Incarnation),
-			op != nil && slices.Contains(op.Remove, n.Incarnation),
+			op != nil && slices.Contains(op.Remove, n.Incarnation), !fits(n),
 			slices.ContainsFunc(others, func(o topology.Slot) bool { return t.NodeName(o.Node) == n.Name }):
 		case best == nil || rank(n) < rank(best):
 			best = n

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
+	"github.com/kvasirdb/kvasir/internal/core/space"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -27,6 +28,9 @@ type observed struct {
 	cpu                  float64 // of every node
 	epochs               map[uint64]uint64
 	fillings             map[uint64][]*adminv1.Filling
+	// disks are those of the first nodes, and hints what each node keeps.
+	disks []space.Disk
+	hints []*adminv1.HintBacklog
 }
 
 func (o observed) view() view {
@@ -41,7 +45,12 @@ func (o observed) view() view {
 			return topologyv1.NodeHealth_STATE_HEALTHY
 		},
 		status: func(inc uint64) *adminv1.NodeStatus {
-			return &adminv1.NodeStatus{Incarnation: inc, Epoch: o.epochs[inc], Fillings: o.fillings[inc], CpuUtilization: o.cpu}
+			st := &adminv1.NodeStatus{Incarnation: inc, Epoch: o.epochs[inc], Fillings: o.fillings[inc], CpuUtilization: o.cpu, Hints: o.hints}
+			if inc > 0 && inc <= uint64(len(o.disks)) {
+				d := o.disks[inc-1]
+				st.DiskUsedBytes, st.DiskAvailableBytes, st.DiskReserveBytes, st.DiskLowForMs = d.Used, d.Available, d.Reserve, uint64(d.LowFor.Milliseconds())
+			}
+			return st
 		},
 		reason: func(inc uint64) string {
 			if slices.Contains(o.dead, inc) {

@@ -39,7 +39,7 @@ func (o *Orchestrator) keepVersion(run context.Context) {
 		if allowed <= t.Version {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(run, proposeTimeout)
+		ctx, cancel := context.WithTimeout(run, o.proposeTimeout())
 		// The command is for the epoch of the census, so it fails if another node has joined since.
 		_, err := o.change(ctx, func(*clusterstate.State) (*topologyv1.Command, error) { return raiseVersion(t, allowed), nil })
 		cancel()

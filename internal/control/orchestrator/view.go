@@ -35,6 +35,8 @@ type view struct {
 	// register.
 	provisions    bool
 	launchTimeout time.Duration
+	// orchestrators are those that the topology should list, or nil if they are not known.
+	orchestrators []topology.Orchestrator
 	// operated is set if the provisioner is a provision.Operator.
 	operated bool
 }

@@ -36,6 +36,9 @@ func (s topologyService) check(clusterID string, known uint64) (*topology.Topolo
 	if t == nil {
 		return nil, noLeader()
 	}
+	if err := s.o.removed(); err != nil {
+		return nil, err
+	}
 	if err := s.o.superseded(known); err != nil {
 		return nil, err
 	}
@@ -62,7 +65,7 @@ func (s topologyService) WatchTopology(r *topologyv1.WatchTopologyRequest, strea
 	led := time.Now() // when there last was a leader
 	told := map[uint64]*topologyv1.NodeHealth{}
 	for {
-		if s.o.led() {
+		if s.o.isCurrent() {
 			led = time.Now()
 		} else if time.Since(led) > watchWithoutLeader {
 			return noLeader()

@@ -16,8 +16,9 @@ import (
 type Change struct {
 	// Strategy is one of the constants. By StrategyReplace the one node that is added gets the
 	// slots of the one that is removed. StrategyCopysets converts the ring if no node is added or
-	// removed.
-	Strategy string
+	// removed, unless OnlyKeepsSets is set.
+	Strategy      string
+	OnlyKeepsSets bool
 	// Weighs is set if StrategyCopysets is to balance bytes, not numbers of slots.
 	Weighs bool
 	// Add are spares that get slots. More is how many other nodes get some, too: spares first, then
@@ -139,10 +140,23 @@ func (c *Change) place(t *topology.Topology, members []Node, held Holdings) (Ass
 		held = nil
 	}
 	held = held.Weights(t, c.Loads)
-	if c.Strategy == StrategyCopysets && !c.ChangesNodes() {
-		return copysetsOf(t, members, held).Convert(Of(t))
+	if c.Strategy != StrategyCopysets || c.ChangesNodes() {
+		return Place(t, c.Strategy, members, held)
 	}
-	return Place(t, c.Strategy, members, held)
+	copysets, current := copysetsOf(t, members, held), Of(t)
+	if !c.OnlyKeepsSets {
+		return copysets.Convert(current)
+	}
+	next, err := copysets.Place(current)
+	if err != nil {
+		return nil, err
+	}
+	// The limit on moves gives way if the ring would lose what it has.
+	before, after := sharingOf(current, members, len(current[0])), sharingOf(next, members, len(next[0]))
+	if !before.Scattered() && after.Sets > before.Sets {
+		return copysets.Convert(current)
+	}
+	return next, nil
 }
 
 // ChangesNodes reports whether a node is added or removed.

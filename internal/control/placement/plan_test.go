@@ -314,3 +314,21 @@ func TestPlanScales(t *testing.T) {
 	}
 	t.Logf("N from 3 to 5: planned in %s", time.Since(began))
 }
+
+// The default plan puts the zones right without scattering the copysets, and converts no ring that has none.
+func TestADefaultPlanKeepsTheCopysets(t *testing.T) {
+	byDefault := placement.Change{Strategy: placement.StrategyCopysets, OnlyKeepsSets: true}
+	top := ringOf(t, 256, "a", "b", "c", "a", "b", "c", "a", "b", "c")
+	if moves := plan(t, top, byDefault, nil).Moves; len(moves) > 0 {
+		t.Errorf("%d moves for a ring that is even", len(moves))
+	}
+	for _, m := range plan(t, top, placement.Change{Strategy: placement.StrategyCopysets}, nil).Moves {
+		top.Ring[m.Vnode].Slots[m.Slot].Node = m.To
+	}
+	top.Nodes[0].Zone, top.Nodes[1].Zone, top.Nodes[5].Zone, top.Nodes[6].Zone = "b", "c", "a", "a"
+	top.Nodes[3].Zone, top.Nodes[4].Zone = "b", "a"
+	p, even := plan(t, top, byDefault, nil), plan(t, top, placement.Change{Strategy: placement.StrategyEven}, nil)
+	if after := p.SharingAfter[0]; len(p.Moves) == 0 || after.Pairs > p.SharingBefore[0].Pairs || after.Pairs >= even.SharingAfter[0].Pairs {
+		t.Errorf("%d moves lead from %+v to %+v, and even to %+v", len(p.Moves), p.SharingBefore, after, even.SharingAfter)
+	}
+}

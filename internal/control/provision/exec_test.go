@@ -279,9 +279,9 @@ func TestDocumentedHook(t *testing.T) {
 	if diff := cmp.Diff([]string{"node6 true", "node7 true"}, names()); diff != "" {
 		t.Fatalf("launched (-want +got):\n%s", diff)
 	}
-	if n := processesWith(t, "KVNODE_DATA_DIR="+home+"/node6"); n != 1 {
-		t.Errorf("node6 has %d processes", n)
-	}
+	// While the script for kvnode starts, its own commands have the variable too. A second node would never end.
+	awaitFile(t, filepath.Join(home, "node6", "env"))
+	await.Until(t, "node6 has one process", func() bool { return processesWith(t, "KVNODE_DATA_DIR="+home+"/node6") == 1 })
 	env := awaitFile(t, filepath.Join(home, "node7", "env"))
 	for _, want := range []string{"KVNODE_NAME=node7", "KVNODE_ZONE=z2", "KVNODE_ORCHESTRATORS=orch1:7390,orch2:7390"} {
 		if !slices.Contains(strings.Split(env, "\n"), want) {

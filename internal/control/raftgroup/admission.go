@@ -23,23 +23,29 @@ import (
 // Otherwise the server stays silent: it gives no vote and acknowledges no entry. It waits for an entry that was
 // committed without it, in a term that began after it had started. A majority of the servers has this entry on disk,
 // and none of them is the one that lost its disk. Whatever this server promised before, no candidate
-// without that entry can win any longer, and each candidate with it has all that was ever committed. From then on the
-// server takes part like one that is only behind. It needs to remember no state of this in between: if it ends
-// before it has an entry, it begins again.
+// without that entry can win any longer, and each candidate with it has all that was ever committed. Then the server is
+// admitted, and catches up (see catchup.go). If it ends before it has an entry, it begins again. A server that is added
+// to the group cannot know that it has lost nothing, so it follows the same rule.
 //
-// To know that a term is new, the server asks a majority for their terms. To get a new term, it asks the leader to have
-// itself elected again, which takes one round trip.
+// To know that a term is new, the server asks a majority of the voters for their terms. The configured servers may have
+// been removed long ago, so each answer names the voters, and only a majority that names the same voters counts. To get
+// a new term, the server asks the leader to have itself elected again, which takes one round trip.
+//
+// model_test.go checks this rule together with membership changes.
 type admission struct {
 	r       *Raft
 	servers raft.Configuration
-	self    raft.Server
-	others  []raft.Server
-	// majority is how many of all servers are one, and founders how many others must be willing to found the group.
-	majority, founders int
+	self    raft.RPCHeader
+	// others are the configured servers, and those that this one has heard of.
+	others []raft.Server
+	// founders is how many others must be willing to found the group, unless join forbids that.
+	founders int
+	join     bool
 
-	// asking holds the servers that have not answered the present question yet; replies is long enough for one of each.
+	// asking holds the servers that have not answered the present question yet.
 	asking  map[raft.ServerID]bool
 	replies chan reply
+	ended   chan struct{}
 	calls   sync.WaitGroup
 	// answers holds the last answer of each server. An empty server is in term 0.
 	answers map[raft.ServerID]reply
@@ -55,7 +61,9 @@ type reply struct {
 	// asked is the term in which the question was asked, term that of the server. The answer counts if they are equal.
 	asked, term uint64
 	willing     bool
-	err         error
+	// servers are those in the log of the server. There are none if it is absent.
+	servers raft.Configuration
+	err     error
 }
 
 func (a reply) conclusive() bool { return a.err == nil && a.asked == a.term }
@@ -70,27 +78,34 @@ const renewInterval = 2 * time.Second
 var errAbsent = errors.New("this server has an empty store and does not take part yet")
 
 func newAdmission(r *Raft, cfg Config) *admission {
-	a := &admission{r: r, servers: cfg.servers(), majority: len(cfg.Servers)/2 + 1, asking: map[raft.ServerID]bool{}, answers: map[raft.ServerID]reply{}}
-	for _, s := range a.servers.Servers {
-		if string(s.ID) == cfg.Name {
-			a.self = s
-		} else {
-			a.others = append(a.others, s)
-		}
+	a := &admission{
+		r: r, servers: cfg.servers(), self: cfg.header(), join: cfg.Join,
+		asking: map[raft.ServerID]bool{}, replies: make(chan reply), ended: make(chan struct{}), answers: map[raft.ServerID]reply{},
 	}
-	a.replies = make(chan reply, len(a.others))
+	a.meet(a.servers.Servers...)
 	// If a majority could found a group, two servers that lost their disks could do so while the third one is
 	// away. People who name a group have made sure that there is none.
 	a.founders = len(a.others)
 	if cfg.Group != "" {
-		a.founders = a.majority - 1
+		a.founders = len(cfg.Servers) / 2
 	}
 	return a
+}
+
+// meet adds servers to those that are asked.
+func (a *admission) meet(servers ...raft.Server) {
+	for _, s := range servers {
+		known := slices.ContainsFunc(a.others, func(o raft.Server) bool { return o.ID == s.ID })
+		if !known && s.ID != raft.ServerID(a.self.ID) {
+			a.others = append(a.others, s)
+		}
+	}
 }
 
 // run returns once this server may take part, or with ErrClosed if it stops before.
 func (a *admission) run() error {
 	defer a.calls.Wait()
+	defer close(a.ended)
 	tick := time.NewTicker(askInterval)
 	defer tick.Stop()
 	a.ask()
@@ -104,8 +119,9 @@ func (a *admission) run() error {
 		case got := <-a.replies:
 			a.note(got)
 		case call := <-a.r.transport.Consumer():
+			a.r.transport.book.note(call)
 			if leader, term := a.answer(call); leader != nil {
-				return errors.Join(a.keepGroup(), a.promise(term, leader))
+				return errors.Join(a.keepGroup(), a.promise(term, leader), a.r.store.SetUint64(stableAdmitted, term))
 			}
 		}
 	}
@@ -116,22 +132,44 @@ func (a *admission) run() error {
 func (a *admission) ask() {
 	for _, s := range a.others {
 		last := a.answers[s.ID]
-		if a.asking[s.ID] || last.conclusive() && last.term > 0 {
+		if a.asking[s.ID] || (a.floor != 0 && last.conclusive()) {
 			continue
 		}
 		a.asking[s.ID] = true
 		a.calls.Go(func() {
-			// The log of a new group has one entry: the servers.
-			req := raft.RequestPreVoteRequest{RPCHeader: a.header(), Term: last.term, LastLogIndex: 1, LastLogTerm: 1}
-			var resp raft.RequestPreVoteResponse
-			err := a.r.transport.RequestPreVote(s.ID, s.Address, &req, &resp)
-			a.replies <- reply{s.ID, req.Term, resp.Term, resp.Granted, err}
+			select {
+			case a.replies <- a.query(s, last):
+			case <-a.ended:
+			}
 		})
 	}
 }
 
-func (a *admission) header() raft.RPCHeader {
-	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(a.self.ID), Addr: []byte(a.self.Address)}
+// query asks a server whether it would found the group, unless its last answer has settled that, and for its term and its servers.
+func (a *admission) query(s raft.Server, last reply) reply {
+	got := last
+	if !last.conclusive() || last.term == 0 {
+		// The log of a new group has one entry: the servers.
+		req := raft.RequestPreVoteRequest{RPCHeader: a.self, Term: last.term, LastLogIndex: 1, LastLogTerm: 1}
+		var resp raft.RequestPreVoteResponse
+		err := a.r.transport.RequestPreVote(s.ID, s.Address, &req, &resp)
+		got = reply{from: s.ID, asked: req.Term, term: resp.Term, willing: resp.Granted, err: err}
+	}
+	if got.err != nil || got.term == 0 {
+		return got
+	}
+	// No server grants a vote in term 0, so this request serves as a question. See inbox.answer.
+	var resp raft.RequestVoteResponse
+	got.err = a.r.transport.RequestVote(s.ID, s.Address, &raft.RequestVoteRequest{RPCHeader: a.self}, &resp)
+	got.term, got.servers = max(got.term, resp.Term), raft.Configuration{}
+	switch {
+	case got.err != nil || resp.Term == 0:
+	case len(resp.Peers) == 0: // the previous release, with which the group still has its founders
+		got.servers = a.servers
+	default:
+		got.servers = raft.DecodeConfiguration(resp.Peers)
+	}
+	return got
 }
 
 // note keeps an answer, and finds the floor.
@@ -141,13 +179,15 @@ func (a *admission) note(got reply) {
 		return // what it said before still holds
 	}
 	a.answers[got.from] = got
+	a.meet(got.servers.Servers...)
+	voters := votersOf(got.servers)
 	told, greatest := 0, uint64(0)
-	for _, s := range a.answers {
-		if s.term > 0 {
-			told, greatest = told+1, max(greatest, s.term)
+	for _, id := range voters {
+		if answer := a.answers[id]; slices.Equal(votersOf(answer.servers), voters) {
+			told, greatest = told+1, max(greatest, answer.term)
 		}
 	}
-	if a.floor == 0 && told >= a.majority {
+	if a.floor == 0 && 2*told > len(voters) {
 		a.floor = greatest
 	}
 }
@@ -156,6 +196,9 @@ func (a *admission) note(got reply) {
 func (a *admission) founds() bool {
 	if mutant.On("emptied-orchestrator-votes") {
 		return true
+	}
+	if a.join {
+		return false
 	}
 	if group, learned := a.r.streams.name(); learned && group != "" {
 		return false // the others have been told what they found, and this server has not
@@ -178,7 +221,7 @@ func (a *admission) found() error {
 		term = max(term, s.term)
 	}
 	// Another server may be a candidate already, with a vote that this one gave before it lost its disk.
-	if err := a.promise(term, a.header().Addr); err != nil {
+	if err := a.promise(term, a.self.Addr); err != nil {
 		return err
 	}
 	if err := a.r.store.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(a.servers)}); err != nil {
@@ -213,11 +256,11 @@ func (a *admission) answer(call raft.RPC) (leader []byte, term uint64) {
 	switch req := call.Command.(type) {
 	case *raft.RequestPreVoteRequest:
 		// Only servers with an empty store ask in term 0.
-		call.Respond(&raft.RequestPreVoteResponse{RPCHeader: a.header(), Granted: req.Term == 0}, nil)
+		call.Respond(&raft.RequestPreVoteResponse{RPCHeader: a.self, Granted: req.Term == 0}, nil)
 	case *raft.RequestVoteRequest:
-		call.Respond(&raft.RequestVoteResponse{RPCHeader: a.header()}, nil)
+		call.Respond(&raft.RequestVoteResponse{RPCHeader: a.self}, nil)
 	case *raft.AppendEntriesRequest:
-		call.Respond(nil, errAbsent)
+		call.Respond(&raft.AppendEntriesResponse{RPCHeader: a.self}, errAbsent)
 		committed := req.PrevLogTerm == req.Term && req.PrevLogEntry <= req.LeaderCommitIndex ||
 			slices.ContainsFunc(req.Entries, func(l *raft.Log) bool { return l.Term == req.Term && l.Index <= req.LeaderCommitIndex })
 		return a.hear(req.RPCHeader, req.Term, committed)
@@ -235,7 +278,9 @@ func (a *admission) answer(call raft.RPC) (leader []byte, term uint64) {
 // acknowledgement of this server for it if the term is new.
 func (a *admission) hear(from raft.RPCHeader, term uint64, committed bool) ([]byte, uint64) {
 	switch {
+	case term == 0: // a pipeline asks who answers
 	case a.floor == 0:
+		a.meet(raft.Server{ID: raft.ServerID(from.ID), Address: raft.ServerAddress(from.Addr)})
 	case term > a.floor && committed:
 		return from.Addr, term
 	case term <= a.floor && time.Since(a.renewed) > renewInterval:
@@ -243,7 +288,7 @@ func (a *admission) hear(from raft.RPCHeader, term uint64, committed bool) ([]by
 		a.calls.Go(func() {
 			var resp raft.TimeoutNowResponse
 			id, address := raft.ServerID(from.ID), raft.ServerAddress(from.Addr)
-			if err := a.r.transport.TimeoutNow(id, address, &raft.TimeoutNowRequest{RPCHeader: a.header()}, &resp); err != nil {
+			if err := a.r.transport.TimeoutNow(id, address, &raft.TimeoutNowRequest{RPCHeader: a.self}, &resp); err != nil {
 				a.r.logger.Debug("the leader does not begin a new term", "leader", string(id), "error", err)
 			}
 		})
@@ -251,19 +296,31 @@ func (a *admission) hear(from raft.RPCHeader, term uint64, committed bool) ([]by
 	return nil, 0
 }
 
-// Absence says why a server does not take part yet. Its store is empty.
+// Absence says why a server does not take part yet. It has started with an empty store.
 type Absence struct {
 	// Joins is set if the others have a log, so that this server has lost its own or is new among them.
 	Joins bool
+	// Stranger is set if none of the others has named this server as one of the group.
+	Stranger bool
+	// CatchingUp is set once the server is admitted, and receives the log.
+	CatchingUp bool
 	// Silent are the servers that have not answered since this one started, Empty those whose stores are empty, too.
 	Silent, Empty []string
 }
 
 func (a *admission) absence() *Absence {
-	out := &Absence{}
+	named := map[raft.ServerID]bool{}
+	for _, got := range a.answers {
+		for _, s := range got.servers.Servers {
+			named[s.ID] = true
+		}
+	}
+	out := &Absence{Joins: a.join}
+	out.Stranger = !named[raft.ServerID(a.self.ID)] && (len(named) > 0 || len(a.others) == 0)
 	for _, s := range a.others {
 		got, ok := a.answers[s.ID]
 		switch {
+		case len(named) > 0 && !named[s.ID]: // it was removed, or has not been added
 		case !ok:
 			out.Silent = append(out.Silent, string(s.ID))
 		case got.term == 0:

@@ -1,27 +1,44 @@
 package raftgroup
 
-import "github.com/hashicorp/raft"
+import (
+	"slices"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+)
 
 // inbox is the transport as the library sees it. It passes the calls of other servers on, and corrects those that the library
 // would misjudge.
 type inbox struct {
 	*transport
 	store *store
-	calls chan raft.RPC
+	// voting is nil while the server catches up.
+	voting *atomic.Pointer[raft.Raft]
+	self   raft.RPCHeader
+	calls  chan raft.RPC
 }
 
 // Consumer implements raft.Transport.
 func (in *inbox) Consumer() <-chan raft.RPC { return in.calls }
 
 // run passes calls on until stop is closed.
-func (in *inbox) run(stop <-chan struct{}) {
+func (in *inbox) run(server *raft.Raft, stop <-chan struct{}) {
 	for {
 		select {
 		case <-stop:
 			return
 		case call := <-in.transport.Consumer():
-			if req, ok := call.Command.(*raft.AppendEntriesRequest); ok {
+			in.book.note(call)
+			if in.answer(server, call) {
+				continue
+			}
+			switch req := call.Command.(type) {
+			case *raft.AppendEntriesRequest:
 				in.correct(req)
+			case *raft.RequestPreVoteRequest:
+				in.vouch(server, &req.RPCHeader, req.LastLogIndex, req.LastLogTerm)
+			case *raft.RequestVoteRequest:
+				in.vouch(server, &req.RPCHeader, req.LastLogIndex, req.LastLogTerm)
 			}
 			select {
 			case <-stop:
@@ -29,6 +46,53 @@ func (in *inbox) run(stop <-chan struct{}) {
 			case in.calls <- call:
 			}
 		}
+	}
+}
+
+// answer answers the calls that the library must not get, and reports whether it has. These are the question of an empty server for
+// the term and the voters (see admission.query), and everything about elections while this server catches up.
+func (in *inbox) answer(server *raft.Raft, call raft.RPC) bool {
+	votes := in.voting.Load() != nil
+	switch req := call.Command.(type) {
+	case *raft.RequestVoteRequest:
+		if votes && req.Term != 0 {
+			return false
+		}
+		resp := &raft.RequestVoteResponse{RPCHeader: in.self}
+		if votes {
+			resp.Peers = raft.EncodeConfiguration(server.GetConfiguration().Configuration())
+			resp.Term = server.CurrentTerm()
+		}
+		call.Respond(resp, nil)
+		return true
+	case *raft.RequestPreVoteRequest:
+		if !votes {
+			call.Respond(&raft.RequestPreVoteResponse{RPCHeader: in.self, Term: server.CurrentTerm()}, nil)
+		}
+		return !votes
+	case *raft.TimeoutNowRequest:
+		if !votes {
+			call.Respond(nil, errAbsent)
+		}
+		return !votes
+	}
+	return false
+}
+
+// vouch makes the library consider a candidate that became a voter while this server was away.
+//
+// The library refuses candidates that are no voters in its own log. If the only other running voter was added meanwhile, there would
+// never be a leader from which this server could learn of it. Raft itself does not need that check (Ongaro's dissertation, section
+// 4.1). So a candidate with a later log gets the name of a known voter, which the library uses for nothing but the check.
+func (in *inbox) vouch(server *raft.Raft, candidate *raft.RPCHeader, lastIndex, lastTerm uint64) {
+	voters := votersOf(server.GetConfiguration().Configuration())
+	if len(voters) == 0 || slices.Contains(voters, raft.ServerID(candidate.ID)) {
+		return
+	}
+	index, term, err := in.store.lastEntry()
+	later := lastTerm > term || (lastTerm == term && lastIndex > index)
+	if err == nil && later {
+		candidate.ID = []byte(voters[0])
 	}
 }
 

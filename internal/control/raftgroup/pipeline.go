@@ -8,11 +8,25 @@ import (
 
 // AppendEntriesPipeline implements raft.Transport.
 func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
-	p, err := t.NetworkTransport.AppendEntriesPipeline(id, target)
-	if err != nil {
-		return nil, err
+	var p raft.AppendPipeline
+	var resp raft.AppendEntriesResponse
+	err := t.book.call(id, target, &resp.RPCHeader, func(at raft.ServerAddress) (err error) {
+		if p, err = t.NetworkTransport.AppendEntriesPipeline(id, at); err != nil {
+			return err
+		}
+		// A pipeline is one connection, so its first reply shows which server gives all of them. A request of term 0 changes nothing.
+		if _, err := p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}, &resp); err != nil {
+			return err
+		}
+		return (<-p.Consumer()).Error()
+	})
+	if err == nil {
+		return &pipeline{p, t.pipelineTimeout}, nil
 	}
-	return &pipeline{p, t.pipelineTimeout}, nil
+	if p != nil {
+		_ = p.Close() // it returns no error
+	}
+	return nil, err
 }
 
 // pipeline prevents a deadlock in the library. There, one goroutine sends requests and another one reads the

@@ -16,7 +16,7 @@ func TestAPipelineThatNobodyReads(t *testing.T) {
 	open := func(at string) *transport {
 		tr := &transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Logger: hclog.NewNullLogger(), Stream: net.listen(at), MaxPool: 1, Timeout: time.Second,
-		}), 50 * time.Millisecond, nil}
+		}), newAddressBook(Config{}), 50 * time.Millisecond, nil, nil}
 		t.Cleanup(func() {
 			tr.CloseStreams()
 			tr.Close()
@@ -30,7 +30,7 @@ func TestAPipelineThatNobodyReads(t *testing.T) {
 		for {
 			select {
 			case rpc := <-follower.Consumer():
-				rpc.Respond(&raft.AppendEntriesResponse{}, nil)
+				rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: raft.RPCHeader{ID: []byte("b")}}, nil)
 			case <-stop:
 				return
 			}

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/kvasirdb/kvasir/internal/core/slowness"
 )
 
 // maxCalls bounds the calls of Propose, Barrier and VerifyLeader that are under way. Further ones wait. It is
@@ -27,6 +30,10 @@ type Raft struct {
 	// raft is the library's server; nil while this server does not take part. absence says why.
 	raft    atomic.Pointer[raft.Raft]
 	absence atomic.Pointer[Absence]
+	// library is the same server from its start on, also while it catches up. Close reads it after the workers have ended.
+	library *raft.Raft
+	// disk is how slow the disk is.
+	disk atomic.Pointer[slowness.State]
 	// leads passes on whether this server leads.
 	leads     chan bool
 	transport *transport
@@ -58,7 +65,7 @@ type Status struct {
 	LastContact time.Time
 }
 
-// Open starts the server of this process. An existing store must have been created for the same servers. With an
+// Open starts the server of this process. An existing store must be that of a server with this name. With an
 // empty one the server takes part later, once the servers found a new group or it has found out that it harms none;
 // see Absent. The state machine must be empty. When Open returns, it has the state of the newest snapshot, and it gets
 // later changes once there is a leader.
@@ -70,10 +77,7 @@ func Open(cfg Config, sm StateMachine) (*Raft, error) {
 		}
 		return nil, err
 	}
-	s, err := openStore(cfg.FS, cfg.Dir, cfg.Logger, cfg.Fatal)
-	if errors.Is(err, errLostTail) {
-		err = fmt.Errorf("%w: %s", err, remedy(len(cfg.Servers)))
-	}
+	s, err := openOrReplaceStore(cfg)
 	if err != nil {
 		cfg.Streams.Close()
 		return nil, err
@@ -83,23 +87,15 @@ func Open(cfg Config, sm StateMachine) (*Raft, error) {
 		cfg.Streams.Close()
 		return nil, errors.Join(fmt.Errorf("consensus: store in %s: %w", cfg.Dir, err), s.close())
 	}
+	r.workers.Go(r.probeDisk)
+	r.workers.Go(func() { r.watchDisk(cfg) })
 	return r, nil
-}
-
-// remedy tells people what to do about a store whose log has lost its end. Starting the server with it could
-// lose agreed changes.
-func remedy(servers int) string {
-	if servers == 1 {
-		return "there is no other server to learn them from: restore the whole directory from a copy made since the last change; an empty directory would found a new cluster"
-	}
-	return "start it with an empty directory: it learns everything from the others, and votes again once a majority of them is running"
 }
 
 // start runs a server on an open store.
 func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 	logger := newRaftLogger(cfg.Logger)
-	conf := cfg.raftConfig(logger)
-	if err := raft.ValidateConfig(conf); err != nil {
+	if err := raft.ValidateConfig(cfg.raftConfig(logger)); err != nil {
 		return nil, err
 	}
 	found, err := s.recover(cfg.Logger)
@@ -107,7 +103,7 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 		return nil, err
 	}
 	if !found.empty {
-		if err := checkServers(cfg.servers(), found.servers); err != nil {
+		if err := s.checkOwner(cfg.Name, found.servers); err != nil {
 			return nil, err
 		}
 	} else if cfg.Group != "" {
@@ -147,14 +143,15 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 		Stream:  r.streams,
 		MaxPool: maxConns,
 		Timeout: rpcTimeout,
-	}), 3 * rpcTimeout, r.leadsIn}
+	}), newAddressBook(cfg), 3 * rpcTimeout, r.leadsIn, r.campaignsIn}
+	r.disk.Store(&slowness.State{})
 	admission := newAdmission(r, cfg)
 	if found.empty && admission.founds() { // there is no other server
 		found.empty, err = false, admission.found()
 	}
 	if !found.empty {
 		if err == nil {
-			err = r.startServer(conf, sm)
+			err = r.startServer(cfg, sm)
 		}
 		if err != nil {
 			r.transport.Close()
@@ -166,7 +163,7 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 	r.workers.Go(func() {
 		err := admission.run()
 		if err == nil {
-			err = r.startServer(conf, sm)
+			err = r.startServer(cfg, sm)
 		}
 		if err != nil && !r.closing.Load() {
 			cfg.Fatal(fmt.Errorf("consensus: store in %s: %w", cfg.Dir, err))
@@ -175,17 +172,54 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 	return r, nil
 }
 
+// checkOwner returns an error if a store that is not empty cannot be that of a server. An admitted server may not have received
+// the entry that adds it yet.
+func (s *store) checkOwner(name string, named raft.Configuration) error {
+	admitted, err := s.admittedIn()
+	if err != nil || admitted != 0 || slices.ContainsFunc(named.Servers, func(s raft.Server) bool { return string(s.ID) == name }) {
+		return err
+	}
+	return fmt.Errorf("server %s is not one of the servers in this store: it was removed, or the store belongs to a server with another name; "+
+		"correct the name, or start with an empty directory and add the server", name)
+}
+
 // startServer starts the library's server.
-func (r *Raft) startServer(conf *raft.Config, sm StateMachine) error {
+func (r *Raft) startServer(cfg Config, sm StateMachine) error {
 	r.streams.settle()
-	in := &inbox{transport: r.transport, store: r.store, calls: make(chan raft.RPC)}
+	caughtUp, err := r.store.hasCaughtUp()
+	if err != nil {
+		return err
+	}
+	conf := cfg.raftConfig(r.logger)
+	if !caughtUp {
+		conf.HeartbeatTimeout, conf.ElectionTimeout = neverTimeout, neverTimeout
+	}
+	in := &inbox{transport: r.transport, store: r.store, voting: &r.raft, self: cfg.header(), calls: make(chan raft.RPC)}
 	server, err := raft.NewRaft(conf, machine{to: sm}, r.store, r.store, r.store, in)
 	if err != nil {
 		return err
 	}
-	r.workers.Go(func() { in.run(r.stopping) })
-	r.absence.Store(nil)
+	r.library = server
+	if caughtUp {
+		r.takePart(server)
+	} else {
+		r.absence.Store(&Absence{Joins: true, CatchingUp: true})
+		r.workers.Go(func() {
+			if err := r.catchUp(server, cfg); err == nil {
+				r.takePart(server)
+			} else if !r.closing.Load() {
+				cfg.Fatal(fmt.Errorf("consensus: store in %s: %w", cfg.Dir, err))
+			}
+		})
+	}
+	r.workers.Go(func() { in.run(server, r.stopping) })
+	return nil
+}
+
+// takePart ends the absence of the server.
+func (r *Raft) takePart(server *raft.Raft) {
 	r.raft.Store(server)
+	r.absence.Store(nil)
 	r.workers.Go(func() {
 		for {
 			select {
@@ -200,7 +234,6 @@ func (r *Raft) startServer(conf *raft.Config, sm StateMachine) error {
 			}
 		}
 	})
-	return nil
 }
 
 // Absent returns why this server does not take part yet, or nil.
@@ -321,9 +354,16 @@ func (r *Raft) IsLeader() bool {
 	return server != nil && server.State() == raft.Leader
 }
 
-// leadsIn reports whether this server believes that it leads in a term, and is not stopping.
-func (r *Raft) leadsIn(term uint64) bool {
-	return !r.closing.Load() && r.IsLeader() && r.raft.Load().CurrentTerm() == term
+// leadsIn reports whether this server believes that it leads a follower in a term, and is not stopping.
+func (r *Raft) leadsIn(term uint64, follower Server) bool {
+	isMember := slices.ContainsFunc(r.Members(), func(m Member) bool { return m.Server == follower })
+	return isMember && !r.closing.Load() && r.IsLeader() && r.raft.Load().CurrentTerm() == term
+}
+
+// campaignsIn reports whether this server is a candidate in a term, and is not stopping.
+func (r *Raft) campaignsIn(term uint64) bool {
+	server := r.raft.Load()
+	return !r.closing.Load() && server != nil && server.State() == raft.Candidate && server.CurrentTerm() == term
 }
 
 // Leader returns the name of the server that leads, as far as this one knows.
@@ -387,8 +427,8 @@ func (r *Raft) Close() error {
 	// Idle connections are closed before the transport, which would lose them.
 	r.transport.CloseStreams()
 	var err error
-	if server := r.raft.Load(); server != nil {
-		err = server.Shutdown().Error()
+	if r.library != nil {
+		err = r.library.Shutdown().Error()
 	} else {
 		err = r.transport.Close()
 	}

@@ -58,44 +58,25 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-func TestServersAreFixed(t *testing.T) {
+// The configured servers may differ from those of the store, but the store must be that of this server.
+func TestStoreOfAnotherServer(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	fsys := vfs.NewMem()
 	open := func(servers ...Server) error {
-		r, err := Open(Config{Name: "a", Servers: servers, FS: fsys, Dir: "raft", Streams: newNetwork().listen(servers[0].Address)}, &ledger{})
+		r, err := Open(Config{Name: servers[0].Name, Servers: servers, FS: fsys, Dir: "raft", Streams: newNetwork().listen(servers[0].Address)}, &ledger{})
 		if err != nil {
 			return err
 		}
 		return r.Close()
 	}
-	a, b, c := clusterServers[0], clusterServers[1], clusterServers[2]
-	store, err := openStore(fsys, "raft", slog.New(slog.DiscardHandler), func(err error) { panic(err) })
-	if err != nil {
+	if err := open(Server{"a", "a:1"}); err != nil {
 		t.Fatal(err)
 	}
-	founding := newAdmission(&Raft{store: store, streams: newStreams(nil, "", false)}, Config{Name: "a", Servers: clusterServers})
-	if err := founding.found(); err != nil {
-		t.Fatal(err)
+	if err := open(Server{"a", "a:2"}, Server{"b", "b:1"}); err != nil {
+		t.Errorf("other addresses and servers: %v", err)
 	}
-	mustClose(t, store)
-	if err := open(a, b, c); err != nil {
-		t.Fatal(err)
-	}
-	if err := open(a, c, b); err != nil {
-		t.Errorf("another order: %v", err)
-	}
-	for _, tc := range []struct {
-		servers []Server
-		want    string
-	}{
-		{[]Server{a, b, {"d", "d:1"}}, "server d at d:1 is not one of those"},
-		{[]Server{a, b}, "server c at c:1 belongs to those"},
-		{[]Server{a, {"b", "b:2"}, c}, "server b is configured at b:2, but this store was made with it at b:1"},
-		{[]Server{{"a", "a:2"}, b, c}, "server a is configured at a:2, but this store was made with it at a:1"},
-	} {
-		if err := open(tc.servers...); err == nil || !strings.Contains(err.Error(), tc.want) || !strings.Contains(err.Error(), "store in raft") {
-			t.Errorf("open with %v: %v, want an error with %q", tc.servers, err, tc.want)
-		}
+	if err := open(Server{"b", "a:1"}); err == nil || !strings.Contains(err.Error(), "store in raft: server b is not one of the servers in this store") {
+		t.Errorf("another name: %v", err)
 	}
 }
 

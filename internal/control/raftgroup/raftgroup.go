@@ -1,7 +1,6 @@
 // Package raftgroup runs Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014) to
 // replicate opaque commands into a state machine. It wraps hashicorp/raft and keeps the log, votes and snapshots in one
-// Pebble store. It does not interpret commands, never changes the set of servers, and is not on the path of reads and
-// writes.
+// Pebble store. It does not interpret commands, and is not on the path of reads and writes.
 //
 // DESIGN.md beside this file describes goroutines, queues and failure cases.
 package raftgroup
@@ -37,7 +36,7 @@ var (
 
 // Server is one of the servers that form the Raft group.
 type Server struct {
-	// Name is unique and never reused for another store.
+	// Name is unique. No two running servers may have the same one.
 	Name string
 	// Address is the host:port where the others reach its stream layer.
 	Address string
@@ -48,9 +47,11 @@ type Server struct {
 type Config struct {
 	// Name is this server's name, one of Servers.
 	Name string
-	// Servers are all voters: the same on each of them, and for the life of the
-	// store. Their order does not matter.
+	// Servers found a new group, and are the same on each of them then. Their order does not matter. Once the group
+	// exists, its log says which servers it has, and Servers only says where to look for them.
 	Servers []Server
+	// Join keeps a server with an empty store from founding a group.
+	Join bool
 	// Group distinguishes the servers from earlier ones with the same names and addresses. Connections from
 	// another group are refused. The store keeps the group that it was created with. Empty means the group in
 	// the store; the first servers of a cluster have no group. At most 255 bytes.
@@ -166,10 +167,17 @@ func (c Config) raftConfig(logger *raftLogger) *raft.Config {
 	conf.TrailingLogs = c.TrailingLogs
 	conf.Logger = logger
 	conf.NoLegacyTelemetry = true
+	conf.ShutdownOnRemove = false // only Close stops the library
 	// Open restores the state machine itself. After an error the library would use an older snapshot, and
 	// panic because of missing log entries.
 	conf.NoSnapshotRestoreOnStart = true
 	return conf
+}
+
+// header returns what this server says of itself in requests and replies.
+func (c Config) header() raft.RPCHeader {
+	self := c.Servers[slices.IndexFunc(c.Servers, func(s Server) bool { return s.Name == c.Name })]
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(self.Name), Addr: []byte(self.Address)}
 }
 
 // servers returns the servers in the form of the library.
@@ -184,29 +192,4 @@ func (c Config) servers() raft.Configuration {
 	}
 	slices.SortFunc(out.Servers, func(a, b raft.Server) int { return cmp.Compare(a.ID, b.ID) })
 	return out
-}
-
-// checkServers compares the configured servers with those that the store was created for. The error names the
-// first one that differs.
-func checkServers(configured, stored raft.Configuration) error {
-	was := map[raft.ServerID]raft.ServerAddress{}
-	for _, s := range stored.Servers {
-		was[s.ID] = s.Address
-	}
-	for _, s := range configured.Servers {
-		address, ok := was[s.ID]
-		if !ok {
-			return fmt.Errorf("server %s at %s is not one of those this store was made for: the set of servers cannot be changed", s.ID, s.Address)
-		}
-		if address != s.Address {
-			return fmt.Errorf("server %s is configured at %s, but this store was made with it at %s: addresses cannot be changed", s.ID, s.Address, address)
-		}
-		delete(was, s.ID)
-	}
-	for _, s := range stored.Servers {
-		if _, ok := was[s.ID]; ok {
-			return fmt.Errorf("server %s at %s belongs to those this store was made for, but is not configured: the set of servers cannot be changed", s.ID, s.Address)
-		}
-	}
-	return nil
 }

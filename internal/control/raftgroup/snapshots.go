@@ -304,7 +304,7 @@ type recovered struct {
 	// snapshot is the content of the newest snapshot, restore tells that there is one.
 	snapshot []byte
 	restore  bool
-	// servers are those that the store was made for.
+	// servers has each server that the snapshot or a later entry names, also if it was removed since.
 	servers raft.Configuration
 }
 
@@ -351,7 +351,7 @@ func (s *store) recover(logger *slog.Logger) (recovered, error) {
 			return r, err
 		}
 		if entry.Type == raft.LogConfiguration {
-			r.servers = raft.DecodeConfiguration(entry.Data)
+			r.servers.Servers = append(r.servers.Servers, raft.DecodeConfiguration(entry.Data).Servers...)
 		}
 	}
 	r.empty = base == 0 && last == 0

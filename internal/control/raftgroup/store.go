@@ -4,15 +4,15 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io/fs"
-	"log/slog"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"github.com/kvasirdb/kvasir/internal/sys/latency"
 )
 
 // pebbleFormat is the format of the files, below the layout of format.go. Raising
@@ -29,8 +29,8 @@ var (
 // errNotFound has the text by which Raft recognizes that a stable value is missing.
 var errNotFound = errors.New("not found")
 
-// errLostTail: the store may lack entries and votes that it had acknowledged.
-var errLostTail = errors.New("entries or votes are missing that this server had acknowledged")
+// errDamaged: the store may lack entries and votes that it had acknowledged.
+var errDamaged = errors.New("entries or votes are missing that this server had acknowledged")
 
 // store is Raft's log, its stable store (term and vote) and its snapshots. Every
 // write is synced before it returns. It is safe for concurrent use.
@@ -43,10 +43,15 @@ var errLostTail = errors.New("entries or votes are missing that this server had 
 type store struct {
 	dir    string
 	fatal  func(error)
+	lock   *pebble.Lock
 	db     *pebble.DB
 	marker *syncMarker
-	// committing holds one token; who has it may commit, and use marker.
-	committing chan struct{}
+	// loaded is set once the store is open.
+	loaded atomic.Bool
+	// committing holds one token; who has it may commit, and use marker and committedAt.
+	committing  chan struct{}
+	committedAt time.Time
+	syncs       latency.Meter
 	// users counts the calls that use db.
 	users sync.WaitGroup
 	// saving holds one token; who has it may add a snapshot. It is no mutex, as the
@@ -60,143 +65,6 @@ type store struct {
 		// base is the index of the newest snapshot, 0 without one.
 		base uint64
 	}
-}
-
-// openStore opens or creates the store in dir. Failures that leave it unknown
-// what is on disk go to fatal.
-func openStore(fsys vfs.FS, dir string, logger *slog.Logger, fatal func(error)) (*store, error) {
-	failed := func(err error) { fatal(diskError(dir, err)) }
-	// Pebble may crash over a full disk before it says so.
-	fsys = vfs.OnDiskFull(fsys, func() { failed(syscall.ENOSPC) })
-	db, err := openPebble(fsys, dir, logger, failed)
-	if err != nil {
-		return nil, err
-	}
-	s := &store{dir: dir, fatal: failed, db: db, committing: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
-	s.committing <- struct{}{}
-	s.saving <- struct{}{}
-	if err := s.load(fsys); err != nil {
-		return nil, errors.Join(fmt.Errorf("consensus: store in %s: %w", dir, err), s.close())
-	}
-	return s, nil
-}
-
-// openPebble opens the database, and creates it first where there is none. A
-// write-ahead log that was begun below the newest format says nothing about how
-// far it was synced, so that damage in its middle looks like its end. Such a log
-// is written by the first opening only, hence a second one before anything is
-// stored.
-func openPebble(fsys vfs.FS, dir string, logger *slog.Logger, fatal func(error)) (*pebble.DB, error) {
-	opts := &pebble.Options{
-		FS:                 fsys,
-		FormatMajorVersion: pebbleFormat,
-		MaxOpenFiles:       100,
-		Logger:             pebbleLogger{dir, logger, fatal},
-	}
-	found, err := pebble.Peek(dir, fsys)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		found = &pebble.DBDesc{}
-	case err != nil:
-		return nil, fmt.Errorf("consensus: store in %s: %w", dir, err)
-	case found.FormatMajorVersion > pebbleFormat:
-		return nil, fmt.Errorf("consensus: store in %s was written by a newer release (files of format %d, this release reads up to %d)", dir, found.FormatMajorVersion, pebbleFormat)
-	}
-	if !found.Exists || found.FormatMajorVersion < pebbleFormat {
-		db, err := pebble.Open(dir, opts)
-		if err != nil {
-			return nil, openError(dir, err)
-		}
-		if err := db.Close(); err != nil {
-			return nil, fmt.Errorf("consensus: creating the store in %s: %w", dir, err)
-		}
-	}
-	db, err := pebble.Open(dir, opts)
-	if err != nil {
-		return nil, openError(dir, err)
-	}
-	return db, nil
-}
-
-func openError(dir string, err error) error {
-	if errors.Is(err, syscall.EAGAIN) || strings.Contains(err.Error(), "lock held by current process") {
-		return fmt.Errorf("consensus: store in %s is in use by another process: %w", dir, err)
-	}
-	return fmt.Errorf("consensus: store in %s: %w", dir, err)
-}
-
-// load checks the store's format and its sync marker, and finds the ends of the log.
-func (s *store) load(fsys vfs.FS) error {
-	format, err := s.get([]byte{prefixFormat})
-	fresh := errors.Is(err, pebble.ErrNotFound)
-	switch {
-	case fresh:
-		if err := s.checkUnused(); err != nil {
-			return err
-		}
-	case err != nil:
-		return err
-	case len(format) != 1 || format[0] == 0:
-		return errMalformed
-	case format[0] > storeFormat:
-		return fmt.Errorf("it was written by a newer release (format %d, this release reads up to %d)", format[0], storeFormat)
-	}
-	if err := s.checkTail(fsys, fresh); err != nil {
-		return err
-	}
-	if fresh {
-		if err := s.put([]byte{prefixFormat}, []byte{storeFormat}); err != nil {
-			return err
-		}
-	}
-	if s.mu.first, s.mu.last, err = s.logEnds(); err != nil {
-		return err
-	}
-	ids, err := s.snapshotIDs()
-	if len(ids) > 0 {
-		s.mu.base = ids[0].index
-	}
-	return err
-}
-
-// checkUnused tells whether an empty database is about to become a store of ours.
-func (s *store) checkUnused() error {
-	it, err := s.db.NewIter(nil)
-	if err != nil {
-		return err
-	}
-	used := it.First()
-	if err := it.Close(); err != nil {
-		return err
-	}
-	if used {
-		return errors.New("the directory holds a database of another kind")
-	}
-	return nil
-}
-
-// checkTail compares the database with the sync marker. A fresh one gets its sync marker before
-// anything is written, so that only a sync marker of 0, or none, can go with an empty one.
-func (s *store) checkTail(fsys vfs.FS, fresh bool) error {
-	commits, err := s.commits()
-	if err != nil {
-		return err
-	}
-	var found bool
-	if s.marker, found, err = openMarker(fsys, s.dir); err != nil {
-		return err
-	}
-	switch {
-	case fresh && !found:
-		return s.marker.write(0)
-	case !found:
-		return fmt.Errorf("%w: the file %s is missing or damaged, so nothing vouches for the write-ahead log", errLostTail, markerName)
-	case commits < s.marker.commits:
-		return fmt.Errorf("%w: the write-ahead log ends at commit %d, but commit %d had been synced", errLostTail, commits, s.marker.commits)
-	case commits > s.marker.commits:
-		return s.marker.write(commits)
-	}
-	return nil
 }
 
 // commits returns how many commits the database holds.
@@ -242,7 +110,7 @@ func (s *store) close() error {
 	if s.marker != nil {
 		err = errors.Join(err, s.marker.file.Close())
 	}
-	if err != nil {
+	if err = errors.Join(err, s.lock.Close()); err != nil {
 		return fmt.Errorf("consensus: closing the store in %s: %w", s.dir, err)
 	}
 	return nil
@@ -307,14 +175,37 @@ func (s *store) commit(b *pebble.Batch) error {
 	if err := b.Set([]byte{prefixCommits}, binary.BigEndian.AppendUint64(nil, commits), nil); err != nil {
 		return err
 	}
-	err := commitBatch(b)
+	err := s.timed(func() error { return commitBatch(b) })
 	if err == nil {
-		err = s.marker.write(commits)
+		err = s.timed(func() error { return s.marker.write(commits) })
 	}
 	if err != nil {
 		s.fatal(err)
 	}
+	s.committedAt = time.Now()
 	return err
+}
+
+// probe syncs the sync marker as it is, unless commits show how the disk is.
+func (s *store) probe() {
+	select {
+	case <-s.committing:
+		defer func() { s.committing <- struct{}{} }()
+	default:
+		return
+	}
+	if time.Since(s.committedAt) < probeInterval {
+		return
+	}
+	if err := s.timed(s.marker.repeat); err != nil {
+		s.fatal(err)
+	}
+}
+
+// timed measures a function that syncs once.
+func (s *store) timed(sync func() error) error {
+	defer s.syncs.End(s.syncs.Begin())
+	return sync()
 }
 
 // commitBatch turns the panic by which Pebble reports some failed writes into an error.

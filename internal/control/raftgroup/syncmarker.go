@@ -74,8 +74,13 @@ func openMarker(fsys vfs.FS, dir string) (m *syncMarker, found bool, err error) 
 }
 
 // write returns when the sync marker is on disk.
-func (m *syncMarker) write(commits uint64) error {
-	if _, err := m.file.WriteAt(encodeMarker(commits), int64(commits%2)*markerStride); err != nil {
+func (m *syncMarker) write(commits uint64) error { return m.writeSlot(commits, commits%2) }
+
+// repeat writes the present number again. It takes the older slot, so that a torn write loses nothing.
+func (m *syncMarker) repeat() error { return m.writeSlot(m.commits, (m.commits+1)%2) }
+
+func (m *syncMarker) writeSlot(commits, slot uint64) error {
+	if _, err := m.file.WriteAt(encodeMarker(commits), int64(slot)*markerStride); err != nil {
 		return fmt.Errorf("write %s: %w", markerName, err)
 	}
 	if err := m.file.SyncData(); err != nil {

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
 // newestLog returns the path of the write-ahead log that was being written.
@@ -92,7 +94,7 @@ func TestLostTailIsRefused(t *testing.T) {
 					mustClose(t, s)
 					t.Fatal("the store was opened")
 				}
-				if !errors.Is(err, errLostTail) || !strings.Contains(err.Error(), tc.want) || !strings.Contains(err.Error(), dir) {
+				if !errors.Is(err, errDamaged) || !strings.Contains(err.Error(), tc.want) || !strings.Contains(err.Error(), dir) {
 					t.Fatalf("open: %v, want an error with %q and the directory", err, tc.want)
 				}
 			}
@@ -100,29 +102,48 @@ func TestLostTailIsRefused(t *testing.T) {
 	}
 }
 
-func TestLostTailSaysWhatToDo(t *testing.T) {
-	for servers, want := range map[int]string{1: "restore the whole directory", 3: "start it with an empty directory"} {
-		fsys := vfs.NewCrashableMem()
-		open := func() (*Raft, error) {
-			return Open(Config{Name: "a", Servers: clusterServers[:servers], FS: fsys, Dir: "raft", Streams: newNetwork().listen("a:1")}, &ledger{})
-		}
-		r, err := open()
-		if err != nil {
-			t.Fatal(err)
-		}
-		after := fsys.CrashClone(vfs.CrashCloneCfg{})
-		if err := r.Close(); err != nil {
-			t.Fatal(err)
-		}
-		fsys = after
-		rewrite(t, fsys, newestLog(t, fsys, "raft"), func([]byte) []byte { return nil })
-		if r, err = open(); err == nil {
-			r.Close()
-			t.Fatal("a server without its log was started")
-		}
-		if !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "store in raft") {
-			t.Errorf("open: %v, want an error with %q and the directory", err, want)
-		}
+// damagedServer returns the result of starting a server whose log was emptied, and its disk.
+func damagedServer(t *testing.T, servers int) (*Raft, vfs.FS, error) {
+	fsys := vfs.NewCrashableMem()
+	open := func() (*Raft, error) {
+		return Open(Config{Name: "a", Servers: clusterServers[:servers], FS: fsys, Dir: "raft", Streams: newNetwork().listen("a:1")}, &ledger{})
+	}
+	r, err := open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := pebbledir.WriteLine(fsys, "raft", "kvorch.txt", "not of the store"); err != nil {
+		t.Fatal(err)
+	}
+	after := fsys.CrashClone(vfs.CrashCloneCfg{})
+	if err := r.Close(); err != nil {
+		t.Fatal(err)
+	}
+	fsys = after
+	rewrite(t, fsys, newestLog(t, fsys, "raft"), func([]byte) []byte { return nil })
+	r, err = open()
+	return r, fsys, err
+}
+
+func TestTheOnlyServerKeepsItsDamagedStore(t *testing.T) {
+	r, fsys, err := damagedServer(t, 1)
+	if err == nil {
+		r.Close()
+		t.Fatal("a server without its log was started")
+	}
+	if !strings.Contains(err.Error(), "run kvctl recover") || !strings.Contains(err.Error(), "store in raft") || pebbledir.HasAside(fsys, "raft") {
+		t.Errorf("open: %v, want the directory and what to do, and nothing set aside", err)
+	}
+}
+
+func TestOneOfSeveralServersSetsItsDamagedStoreAside(t *testing.T) {
+	r, fsys, err := damagedServer(t, 3)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if _, err := fsys.Stat("raft/kvorch.txt"); err != nil || r.Absent() == nil || !pebbledir.HasAside(fsys, "raft") {
+		t.Errorf("another file: %v; absent: %v; set aside: %t", err, r.Absent(), pebbledir.HasAside(fsys, "raft"))
 	}
 }
 

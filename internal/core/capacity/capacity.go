@@ -20,8 +20,8 @@
 //     Meanwhile no node leaves. Load decides nothing if that of half the nodes is unknown, or while
 //     the orchestrators consider no node dead because too many seem to be.
 //   - Bounds. Below min_capacity, nodes are launched at once, whatever else is in progress, to
-//     replace lost ones. Above max_capacity, nodes leave whatever the load, if the others have room
-//     on their disks. In one step, a group at most doubles or loses a quarter.
+//     replace lost ones. Above max_capacity, nodes leave whatever the load. The leader drains
+//     them only if their data fits (package space). In one step, a group at most doubles or loses a quarter.
 //
 // # The most loaded node
 //

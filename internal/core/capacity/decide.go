@@ -115,7 +115,6 @@ func Decide(r Rules, s State, o Observation) (State, Decision) {
 		d.Why = fmt.Sprintf("%s there, more than max_capacity, which is %d", count(v.have, "node", " is", " are"), r.MaxCapacity)
 		d.Waits = append(d.Waits, s.beforeDown(v)...)
 		least := max(r.MaxCapacity, fewest, v.have-max(1, v.have/4))
-		d.Waits = append(d.Waits, v.tooFull(least)...)
 		s.down(v, &d, least)
 	case v.known == 0:
 		d.Why = nodes(v.have) + ", whose load is unknown"
@@ -230,19 +229,6 @@ func (s *State) beforeDown(v *view) (waits []string) {
 func (s *State) beforeAny(v *view) []string {
 	if wait := s.left(v, s.CalmMillis, loadWindow); wait > 0 && v.calm() {
 		return []string{fmt.Sprintf("load is measured for another %s, because something has changed", span(wait))}
-	}
-	return nil
-}
-
-// tooFull returns the reason why a group above max_capacity cannot shrink to so few nodes, if there
-// is one.
-func (v *view) tooFull(to int) []string {
-	if v.known == 0 {
-		return []string{"it is not known whether their data would fit"}
-	}
-	disk := &v.signals[1] // as measure orders them
-	if then := disk.Peak * float64(v.have) / float64(to); then > guard {
-		return []string{fmt.Sprintf("the disk of node #%d is %s full and could be %s full then", disk.PeakNode, percent(disk.Peak), percent(then))}
 	}
 	return nil
 }

@@ -315,11 +315,7 @@ func TestDecideAboveTheMost(t *testing.T) {
 	}
 
 	g = newGroup(t, 16, 0.9)
-	g.obs.Nodes[4].DiskUsed = 70
-	if d := g.none(time.Hour); !slices.Contains(d.Waits, "the disk of node #5 is 70% full and could be 93.3% full then") {
-		t.Errorf("%q", d.Waits)
-	}
-	g.obs.Nodes[4].DiskUsed = 10
+	g.none(60 * time.Second)
 	g.expect(capacity.Down, 4, 10*time.Second)
 	g.obs.Nodes[4].Known = false
 	g.obs.AtMillis += 3_600_000

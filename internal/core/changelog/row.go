@@ -17,11 +17,9 @@ import (
 )
 
 const (
-	// ClosedTimestampLag is how far the closed timestamp of a log trails the present, and so the watermark lag of a watch. A write that
-	// takes longer to arrive was abandoned by its coordinator, or gets a new version.
-	ClosedTimestampLag = 5 * time.Second
-	// CutoverLag replaces it for the moments before a namespace is replaced.
-	CutoverLag = 500 * time.Millisecond
+	// The closed timestamp of a log, and so the watermark of a watch, trails the present by UsualLag while writes arrive quickly, and by
+	// up to MaxLag otherwise. A write that takes longer to arrive was abandoned by its coordinator, or gets a new version.
+	UsualLag, MaxLag = 500 * time.Millisecond, 5 * time.Second
 	// MaxRound is how much older than its ballot the first change of a Paxos round may be. Rows stand at the ballot.
 	MaxRound = 100 * time.Millisecond
 	// LookBack is how much earlier than its position a reader of a conditional namespace begins, to learn of the locks that were held

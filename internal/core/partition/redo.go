@@ -66,6 +66,16 @@ func (rows Rows) Lock() (_ Row, held bool) {
 	return rows[i], record.Lasts(rows[i].Record)
 }
 
+// HasCommittedLock reports whether the rows of a head show that a redo log is being rolled forward.
+func (rows Rows) HasCommittedLock() bool {
+	row, held := rows.Lock()
+	if !held {
+		return false
+	}
+	rec, err := row.Decode()
+	return err != nil || decodeLock(rec.Payload).Verdict != 0
+}
+
 // Write is an entry of a redo log. A nil value deletes the key.
 type Write struct {
 	Key, Value []byte

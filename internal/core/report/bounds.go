@@ -7,45 +7,77 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
-// narrow moves the bounds as far as a condition on the key allows. Keys above or below a number form no range of bytes.
-func (q *Query) narrow(c condition) {
-	if !c.ofKey || c.kind == Number {
-		return
+// keyRange has the keys from lower to before upper. upper is nil if there is no end.
+type keyRange struct{ lower, upper []byte }
+
+func withPrefix(prefix []byte) keyRange { return keyRange{prefix, record.PrefixEnd(prefix)} }
+
+func (r keyRange) contains(key []byte) bool {
+	return bytes.Compare(key, r.lower) >= 0 && r.endsAfter(key)
+}
+
+func (r keyRange) endsAfter(key []byte) bool {
+	return r.upper == nil || bytes.Compare(key, r.upper) < 0
+}
+
+func (r keyRange) intersect(o keyRange) keyRange {
+	if bytes.Compare(o.lower, r.lower) > 0 {
+		r.lower = o.lower
+	}
+	if o.upper != nil && r.endsAfter(o.upper) {
+		r.upper = o.upper
+	}
+	return r
+}
+
+// span returns the least range that has two others.
+func (r keyRange) span(o keyRange) keyRange {
+	if bytes.Compare(o.lower, r.lower) < 0 {
+		r.lower = o.lower
+	}
+	if r.upper != nil && o.endsAfter(r.upper) {
+		r.upper = o.upper
+	}
+	return r
+}
+
+// keys returns a range that has all keys for which a filter can hold.
+func (f *filter) keys() (r keyRange) {
+	switch f.comparison {
+	case opAll:
+		for i := range f.operands {
+			r = r.intersect(f.operands[i].keys())
+		}
+	case opAny:
+		r = f.operands[0].keys()
+		for i := range f.operands[1:] {
+			r = r.span(f.operands[i+1].keys())
+		}
+	default:
+		r = f.condition.keys()
+	}
+	return r
+}
+
+func (c *condition) keys() keyRange {
+	if !c.ofKey || c.kind == Number { // keys above or below a number form no range of bytes
+		return keyRange{}
 	}
 	key := []byte(c.text)
 	after := append(slices.Clone(key), 0)
 	switch c.comparison {
 	case opEQ:
-		q.atLeast(key)
-		q.below(after)
+		return keyRange{key, after}
 	case opGE:
-		q.atLeast(key)
+		return keyRange{lower: key}
 	case opGT:
-		q.atLeast(after)
+		return keyRange{lower: after}
 	case opLT:
-		q.below(key)
+		return keyRange{upper: key}
 	case opLE:
-		q.below(after)
+		return keyRange{upper: after}
 	case opPrefix:
-		q.within(key)
+		return withPrefix(key)
 	}
-}
-
-func (q *Query) atLeast(key []byte) {
-	if bytes.Compare(key, q.lower) > 0 {
-		q.lower = key
-	}
-}
-
-func (q *Query) below(key []byte) {
-	if q.upper == nil || bytes.Compare(key, q.upper) < 0 {
-		q.upper = key
-	}
-}
-
-func (q *Query) within(prefix []byte) {
-	q.atLeast(prefix)
-	if end := record.PrefixEnd(prefix); end != nil {
-		q.below(end)
-	}
+	return keyRange{}
 }

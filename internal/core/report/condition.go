@@ -34,6 +34,7 @@ type condition struct {
 	kind       Type   // of the literal: Null, Number or Text
 	number     number
 	ofKey      bool
+	ofPeriod   bool
 }
 
 // orders reports whether the comparison is <, <=, > or >=.
@@ -47,14 +48,18 @@ func (q *Query) compileCondition(in *kvv1.ReportCondition) (condition, error) {
 		return condition{}, err
 	}
 	c := condition{field: at, comparison: in.GetComparison(), text: string(in.GetLiteral()), kind: Text}
-	c.ofKey = q.fields[at].source == fromKey
-	if err := c.compile(q.fields[at].source, in.GetQuoted()); err != nil {
+	s, quoted := q.fields[at].source, in.GetQuoted()
+	if q.fields[at].period != "" { // its name is a text, whatever the time is stored as
+		s, quoted, c.ofPeriod = fromJSON, true, true
+	}
+	c.ofKey = s == fromKey
+	if err := c.compile(s, quoted, q.zone); err != nil {
 		return c, fmt.Errorf("on field %s: %w", in.GetField(), err)
 	}
 	return c, nil
 }
 
-func (c *condition) compile(s source, quoted bool) error {
+func (c *condition) compile(s source, quoted bool, zone *time.Location) error {
 	switch c.comparison {
 	case opEQ, opNE, opLT, opLE, opGT, opGE:
 	case opContains, opPrefix:
@@ -70,7 +75,7 @@ func (c *condition) compile(s source, quoted bool) error {
 	if len(c.text) > MaxLiteralBytes {
 		return fmt.Errorf("the literal has %d bytes: the limit is %d", len(c.text), MaxLiteralBytes)
 	}
-	return c.compileLiteral(s, quoted)
+	return c.compileLiteral(s, quoted, zone)
 }
 
 func (c *condition) compilePresence(s source) error {
@@ -83,7 +88,7 @@ func (c *condition) compilePresence(s source) error {
 	return nil
 }
 
-func (c *condition) compileLiteral(s source, quoted bool) error {
+func (c *condition) compileLiteral(s source, quoted bool, zone *time.Location) error {
 	n, isNumber := parseNumber(c.text)
 	if c.orders() {
 		n, isNumber = parseNumericText(c.text)
@@ -91,7 +96,7 @@ func (c *condition) compileLiteral(s source, quoted bool) error {
 	switch {
 	case s.isTime() && !isNumber:
 		var err error
-		if n, err = parseTime(c.text); err != nil {
+		if n, err = parseMillis(c.text, zone); err != nil {
 			return err
 		}
 		isNumber = true
@@ -113,11 +118,11 @@ func (c *condition) compileLiteral(s source, quoted bool) error {
 	return nil
 }
 
-// parseTime returns the milliseconds since 1970 of a time, exactly.
-func parseTime(text string) (number, error) {
-	t, err := time.Parse(time.RFC3339Nano, text)
-	if err != nil {
-		return number{}, fmt.Errorf("literal %s: want milliseconds since 1970 or a time such as 2026-01-31T12:00:00Z", parse.Quote(text))
+// parseMillis returns the milliseconds since 1970 of a time, exactly.
+func parseMillis(text string, zone *time.Location) (number, error) {
+	t, ok := parseTime(text, zone)
+	if !ok {
+		return number{}, fmt.Errorf("literal %s: want milliseconds since 1970 or a time such as 2026-01-31 or 2026-01-31T12:00:00Z", parse.Quote(text))
 	}
 	millis := decimal.New(t.Unix(), 3).Add(decimal.New(int64(t.Nanosecond()), -6))
 	return fromDecimal(millis), nil
@@ -134,7 +139,7 @@ func (c *condition) holds(v *value) bool {
 		return v.kind > Null && strings.HasPrefix(v.text(), c.text)
 	}
 	switch {
-	case v.kind == Missing:
+	case v.kind == Missing, c.ofPeriod && c.orders() && v.raw == NoTime:
 		return false
 	case v.kind == Null || c.kind == Null:
 		return (v.kind == c.kind) == (c.comparison == opEQ) && c.comparison <= opNE

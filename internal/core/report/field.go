@@ -43,10 +43,31 @@ func (s source) isNumber() bool { return s == fromSize || s.isTime() }
 type field struct {
 	source source
 	path   string // of fromJSON
+	// period is the layout of a field such as day(created), or "".
+	period string
 }
 
 // parseField checks the name of a field.
 func parseField(name string) (field, error) {
+	function, argument, isCall := call(name)
+	layout, isPeriod := periods[function]
+	if !isCall || !isPeriod {
+		return parseStoredField(name)
+	}
+	f, err := parseStoredField(strings.TrimSpace(argument))
+	f.period = layout
+	return f, err
+}
+
+// StoredField returns the field of which another one, such as day(created), is the period. It returns any other field unchanged.
+func StoredField(name string) string {
+	if function, argument, isCall := call(name); isCall && periods[function] != "" {
+		return strings.TrimSpace(argument)
+	}
+	return name
+}
+
+func parseStoredField(name string) (field, error) {
 	switch {
 	case name == "":
 		return field{}, fmt.Errorf("the field is empty: want a path such as address.city, or one of @key, @value, @size, @written, @expires")
@@ -114,7 +135,11 @@ func (v *recordView) reset(key []byte, rec record.Record) {
 // value returns a field of the record. Its text may alias the record.
 func (v *recordView) value(at int) *value {
 	if !v.read[at] {
-		v.values[at] = v.load(v.q.fields[at])
+		f := v.q.fields[at]
+		v.values[at] = v.load(f)
+		if f.period != "" {
+			v.values[at] = period(&v.values[at], f.period, v.q.zone)
+		}
 		v.read[at] = true
 	}
 	return &v.values[at]

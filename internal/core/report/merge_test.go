@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/proto"
@@ -72,7 +73,7 @@ func drawQuery(t *rapid.T) *report.Query {
 		}
 		in.Measures = append(in.Measures, m)
 	}
-	q, err := report.Compile(&kvv1.ReportQuery{What: &kvv1.ReportQuery_Aggregate{Aggregate: in}})
+	q, err := report.Compile(&kvv1.ReportQuery{What: &kvv1.ReportQuery_Aggregate{Aggregate: in}}, time.UTC)
 	if err != nil {
 		t.Fatal(err)
 	}

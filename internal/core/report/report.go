@@ -14,6 +14,7 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -22,7 +23,7 @@ import (
 
 // The bounds of a query.
 const (
-	MaxConditions   = 64
+	MaxConditions   = 1024
 	MaxGroupFields  = 16
 	MaxMeasures     = 64
 	MaxFieldBytes   = 1 << 10
@@ -31,19 +32,20 @@ const (
 
 // Query is a checked query. It does not change and is safe for concurrent use.
 type Query struct {
-	lower, upper []byte // upper is nil when there is no end
-	fields       []field
-	where        []condition
-	groupBy      []int // of fields
-	measures     []measure
-	aggregate    bool
-	keysOnly     bool
-	limit        uint64
+	keys      keyRange
+	zone      *time.Location
+	fields    []field
+	where     filter
+	groupBy   []int // of fields
+	measures  []measure
+	aggregate bool
+	keysOnly  bool
+	limit     uint64
 }
 
-// Compile checks a query. An error names the part that is wrong and what is wanted.
-func Compile(in *kvv1.ReportQuery) (*Query, error) {
-	q := &Query{}
+// Compile checks a query. zone is the time zone that the query names. An error names the part that is wrong and what is wanted.
+func Compile(in *kvv1.ReportQuery, zone *time.Location) (*Query, error) {
+	q := &Query{zone: zone}
 	if err := q.compileBounds(in); err != nil {
 		return nil, err
 	}
@@ -66,26 +68,11 @@ func (q *Query) compileBounds(in *kvv1.ReportQuery) error {
 	if len(end) > 0 && bytes.Compare(start, end) >= 0 {
 		return fmt.Errorf("end %s: want a key after start %s", parse.Quote(string(end)), parse.Quote(string(start)))
 	}
-	q.atLeast(start)
+	q.keys.lower = start
 	if len(end) > 0 {
-		q.below(end)
+		q.keys.upper = end
 	}
-	q.within(in.GetPrefix())
-	return nil
-}
-
-func (q *Query) compileWhere(where []*kvv1.ReportCondition) error {
-	if len(where) > MaxConditions {
-		return fmt.Errorf("where: %d conditions: the limit is %d", len(where), MaxConditions)
-	}
-	for i, in := range where {
-		c, err := q.compileCondition(in)
-		if err != nil {
-			return fmt.Errorf("condition %d: %w", i+1, err)
-		}
-		q.where = append(q.where, c)
-		q.narrow(c)
-	}
+	q.keys = q.keys.intersect(withPrefix(in.GetPrefix()))
 	return nil
 }
 
@@ -139,18 +126,14 @@ func (q *Query) Limit() uint64 { return q.limit }
 // Bounds returns the first key that may match and the first one after all that may;
 // nil means no end. Conditions on the key narrow them. possible is false if no key can match.
 func (q *Query) Bounds() (lower, upper []byte, possible bool) {
-	return q.lower, q.upper, q.upper == nil || bytes.Compare(q.lower, q.upper) < 0
-}
-
-func (q *Query) contains(key []byte) bool {
-	return bytes.Compare(key, q.lower) >= 0 && (q.upper == nil || bytes.Compare(key, q.upper) < 0)
+	return q.keys.lower, q.keys.upper, q.keys.endsAfter(q.keys.lower)
 }
 
 // Match reports whether a record matches the query: whether it is live at nowMillis,
 // within the bounds, and meets all conditions.
 func (q *Query) Match(key []byte, rec record.Record, nowMillis int64) bool {
-	if len(q.where) == 0 {
-		return rec.IsLive(nowMillis) && q.contains(key)
+	if len(q.where.operands) == 0 {
+		return rec.IsLive(nowMillis) && q.keys.contains(key)
 	}
 	v := recordView{q: q}
 	v.reset(key, rec)
@@ -158,15 +141,7 @@ func (q *Query) Match(key []byte, rec record.Record, nowMillis int64) bool {
 }
 
 func (q *Query) matches(v *recordView, nowMillis int64) bool {
-	if !v.rec.IsLive(nowMillis) || !q.contains(v.key) {
-		return false
-	}
-	for i := range q.where {
-		if !q.where[i].holds(v.value(q.where[i].field)) {
-			return false
-		}
-	}
-	return true
+	return v.rec.IsLive(nowMillis) && q.keys.contains(v.key) && q.where.holds(v)
 }
 
 // Row returns a record as a row of the answer. Its bytes alias the record's.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/proto"
@@ -37,7 +38,7 @@ func rowsWhere(t *testing.T, where ...string) *report.Query {
 	for _, text := range where {
 		in.Where = append(in.Where, condition(t, text))
 	}
-	q, err := report.Compile(in)
+	q, err := report.Compile(in, time.UTC)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +60,7 @@ func aggregate(t testing.TB, groupBy []string, measures ...string) *kvv1.ReportQ
 
 func compile(t testing.TB, in *kvv1.ReportQuery) *report.Query {
 	t.Helper()
-	q, err := report.Compile(in)
+	q, err := report.Compile(in, time.UTC)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -278,7 +279,7 @@ func TestCompileRefuses(t *testing.T) {
 	}{
 		{&kvv1.ReportQuery{}, "want rows or an aggregate"},
 		{&kvv1.ReportQuery{What: rows, Start: []byte("b"), End: []byte("b")}, `end "b": want a key after start "b"`},
-		{&kvv1.ReportQuery{What: rows, Where: make([]*kvv1.ReportCondition, 65)}, "65 conditions: the limit is 64"},
+		{&kvv1.ReportQuery{What: rows, Where: make([]*kvv1.ReportCondition, 1025)}, "1025 conditions: the limit is 1024"},
 		{on(""), "condition 1: the field is empty"},
 		{on("@kye"), "field @kye: want one of @key"},
 		{on("a..b"), "one name is empty"},
@@ -307,7 +308,7 @@ func TestCompileRefuses(t *testing.T) {
 		{measure(kvv1.ReportMeasure_FUNCTION_AVG, "@key"), "avg(@key): a key is text"},
 		{measure(kvv1.ReportMeasure_FUNCTION_MAX, "@kye"), "max(@kye): field @kye"},
 	} {
-		if _, err := report.Compile(tc.query); err == nil || !strings.Contains(err.Error(), tc.want) {
+		if _, err := report.Compile(tc.query, time.UTC); err == nil || !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("error %v, want one with %q", err, tc.want)
 		}
 	}

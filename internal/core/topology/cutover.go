@@ -72,6 +72,12 @@ func (s Standby) Proto() *topologyv1.Standby {
 // IsCopy reports whether only a copier writes the namespace.
 func (ns *Namespace) IsCopy() bool { return ns.Replaces != 0 || ns.Standby.Role >= Following }
 
+// HasStandbyView reports whether a namespace is a conditional standby. Its copier applies transactions key by key, so that its readers
+// need a snapshot, and its own feed has no whole transactions.
+func (ns *Namespace) HasStandbyView() bool {
+	return ns.Conditional && ns.Replaces == 0 && ns.Standby.Role >= Following
+}
+
 // Writable reports whether clients may write the namespace. If not, the nodes neither evict nor sweep in it.
 func (ns *Namespace) Writable() bool { return !ns.ReadOnly && !ns.IsCopy() }
 

@@ -40,8 +40,8 @@ func (ns *Namespace) checkProposers() error {
 	return nil
 }
 
-// OnlyAcceptsDecide reports whether the accepts of a namespace bring more than their record: a note for the feed, or rows that a head leaves
-// out. A hint or a copy of an undecided record lacks that, so the register is settled instead.
-func (t *Topology) OnlyAcceptsDecide(ns *Namespace) bool {
-	return ns.Conditional && ns.Feed.On() || ns.HasHeads()
+// HasOnePartition reports whether all keys of a namespace share a partition, and so a vnode.
+func (ns *Namespace) HasOnePartition() bool {
+	_, single := ns.Partition.OfRange(nil, nil)
+	return single
 }

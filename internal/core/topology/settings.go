@@ -38,7 +38,7 @@ type Settings struct {
 	MaxLinkAge time.Duration
 	// Version is 1 when the cluster is founded, and grows by one with every change.
 	Version uint64
-	// ReplaceAfter is how long a node is unhealthy before it is replaced. 0 means never.
+	// ReplaceAfter is how long a node is unhealthy or slow before it is replaced. 0 means never.
 	ReplaceAfter time.Duration
 	// AutoScalingGroup is zero if only people change the number of nodes.
 	AutoScalingGroup AutoScalingGroup

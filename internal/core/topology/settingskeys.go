@@ -72,7 +72,7 @@ var settingKeys = []Setting{
 	{"max_feed_bytes", "0", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxFeedBytes }, "changes a node keeps for watches, in bytes; 0: a tenth of its disk", effectAtOnce},
 	{"max_partition_bytes", "32GiB", size(1<<20, math.MaxInt64, "1MiB or more"), func(s *Settings) any { return &s.MaxPartitionBytes }, "size at which a partition takes no more records; health warns at half of it", effectAtOnce},
 	{"max_link_age", "168h", span(time.Minute, "at least 1m"), func(s *Settings) any { return &s.MaxLinkAge }, "how long a link with another cluster may be cut or paused before it is given up", effectAtOnce},
-	{"replace_after", "10m", span(0, "0 (never) or more"), func(s *Settings) any { return &s.ReplaceAfter }, "how long a node is unhealthy before it is replaced; 0s means never", effectLeader},
+	{"replace_after", "10m", span(0, "0 (never) or more"), func(s *Settings) any { return &s.ReplaceAfter }, "how long a node is unhealthy or slow before it is replaced; 0s means never", effectLeader},
 	{"auto_scaling_group.min_capacity", "3", anyCount, func(s *Settings) any { return &s.AutoScalingGroup.MinCapacity }, "data nodes there are at least; in bootstrap, 0 with a max_capacity of 0: no group", effectLeader},
 	{"auto_scaling_group.max_capacity", "12", anyCount, func(s *Settings) any { return &s.AutoScalingGroup.MaxCapacity }, "data nodes there are at most", effectLeader},
 	{"auto_scaling_group.target_cpu_utilization", "70%", target(writePart, parse.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetCPU }, "CPU that nodes are to use, as 70%, or off", effectLeader},

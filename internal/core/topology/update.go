@@ -103,7 +103,7 @@ func Updated(known *Topology, m Updating) (*Topology, error) {
 func HealthChanges(sent map[uint64]*topologyv1.NodeHealth, all []*topologyv1.NodeHealth) (changed []*topologyv1.NodeHealth) {
 	for _, h := range all {
 		t := sent[h.GetIncarnation()]
-		if t == nil || t.GetState() != h.GetState() || t.GetReason() != h.GetReason() || t.GetSinceMs() != h.GetSinceMs() {
+		if t == nil || t.GetState() != h.GetState() || t.GetReason() != h.GetReason() || t.GetSinceMs() != h.GetSinceMs() || t.GetSlow() != h.GetSlow() {
 			sent[h.GetIncarnation()] = h
 			changed = append(changed, h)
 		}

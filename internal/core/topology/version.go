@@ -16,6 +16,10 @@ const (
 	// VersionConversions: transactions name the identifier of their namespace, and forwarded changes their time to start by. Without
 	// that, a conversion can lose writes. Orchestrators know the setting redis.max_value_bytes.
 	VersionConversions Version = 11
+	// VersionSnapshots: replicas list their pending keys, and keep images.
+	VersionSnapshots = VersionConversions
+	// VersionMembership: orchestrators take their set and their addresses from the Raft log, not from their configuration.
+	VersionMembership = VersionConversions
 	// MaxVersion is the highest one that this software supports.
 	MaxVersion = VersionConversions
 )
@@ -35,4 +39,17 @@ func (t *Topology) NeedVersion(v Version, feature string) error {
 	}
 	return Refuse(Precondition, "OLDER_SOFTWARE", fmt.Sprintf(
 		"%s needs cluster version %d, and the cluster has version %d: finish the upgrade (kvctl cluster status shows what is missing)", feature, v, t.Version))
+}
+
+// CheckMembership returns a refusal unless the set of orchestrators can be changed.
+func (t *Topology) CheckMembership() error {
+	return t.NeedVersion(VersionMembership, "adding or removing an orchestrator")
+}
+
+// CheckSnapshots returns a refusal unless a namespace can have snapshots.
+func (t *Topology) CheckSnapshots(ns *Namespace) error {
+	if !ns.Conditional {
+		return t.ErrNotConditional(ns.Name)
+	}
+	return t.NeedVersion(VersionSnapshots, "a snapshot")
 }

@@ -28,6 +28,10 @@ func (x *exchange) readArguments() (a arguments, err error) {
 			a.options = append(a.options, client.W(text))
 		case "r":
 			a.options = append(a.options, client.R(text))
+		case "snapshot":
+			var at client.Snapshot
+			at, err = client.ParseSnapshot(text)
+			a.options = append(a.options, client.At(at))
 		case "ttl":
 			a.ttl, err = parseTTL(text)
 			a.options = append(a.options, client.TTL(a.ttl))

@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
@@ -49,6 +50,8 @@ type exchange struct {
 
 	// status is 0 until the reply has begun.
 	status int
+	// memory counts its body, or the pages of a scan, in the budget.
+	memory budget.Reservation
 	// leave gives back the room of a large body, and cancel ends the context of the request. Both may be nil.
 	leave, cancel func()
 }
@@ -92,45 +95,52 @@ func (x *exchange) mostJSONBytes() int {
 	return 2*x.cfg.Topology().Settings.MaxBatchBytes + rpc.LargeBytes
 }
 
-// readBody reads a body of at most so many bytes. A large one waits for room first, as it does at every port.
+// readBody reads a body of at most so many bytes. It waits for memory first, as it does at every port.
 func (x *exchange) readBody(most int) ([]byte, error) {
 	size := x.r.ContentLength // below 0 if the client does not say
 	if size > int64(most) {
 		return nil, errTooLarge(most)
 	}
 	var body bytes.Buffer
-	read := func(upTo int) error {
+	// A body of unknown size is read in steps that grow.
+	step := min(most, budget.SmallBytes/budget.Expansion)
+	if size >= 0 {
+		step = int(size)
+	}
+	for {
+		if err := x.admitBody(step); err != nil {
+			return nil, err
+		}
+		body.Grow(step + 1 + bytes.MinRead - body.Len())
 		// It fails on a closed connection, and so does the read. Package http removes the deadline at the end of the body.
-		_ = x.conn.SetReadDeadline(time.Now().Add(readTimeout + rpc.TransferTime(int64(upTo))))
-		if _, err := body.ReadFrom(io.LimitReader(x.r.Body, int64(upTo+1-body.Len()))); err != nil {
-			return badRequest("body", "the body did not arrive whole, and nothing was written: %v", err)
+		_ = x.conn.SetReadDeadline(time.Now().Add(readTimeout + rpc.TransferTime(int64(step))))
+		if _, err := body.ReadFrom(io.LimitReader(x.r.Body, int64(step+1-body.Len()))); err != nil {
+			return nil, badRequest("body", "the body did not arrive whole, and nothing was written: %v", err)
 		}
-		return nil
-	}
-	if size <= rpc.LargeBytes {
-		body.Grow(int(max(size, 0)) + bytes.MinRead)
-		if err := read(min(most, rpc.LargeBytes)); err != nil {
-			return nil, err
+		if body.Len() <= step || step == most {
+			break
 		}
-	}
-	if size > rpc.LargeBytes || body.Len() > rpc.LargeBytes {
-		room := most
-		if size > 0 {
-			room = int(size)
-		}
-		var err error
-		if x.leave, err = x.conn.transport.Receive(x.conn.ctx, room); err != nil {
-			return nil, err
-		}
-		body.Grow(int(max(size, 0)) + bytes.MinRead)
-		if err := read(room); err != nil {
-			return nil, err
-		}
+		step = min(8*step, most)
 	}
 	if body.Len() > most {
 		return nil, errTooLarge(most)
 	}
 	return body.Bytes(), nil
+}
+
+// admitBody waits until a body of a size may be read.
+func (x *exchange) admitBody(size int) (err error) {
+	if err := x.memory.Resize(x.conn.ctx, budget.Expansion*size); err != nil {
+		return err
+	}
+	if size <= rpc.LargeBytes {
+		return nil
+	}
+	if x.leave != nil {
+		x.leave()
+	}
+	x.leave, err = x.conn.transport.Receive(x.conn.ctx, size)
+	return err
 }
 
 func errTooLarge(most int) error {

@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -80,6 +81,7 @@ type Server struct {
 	stopping, work context.Context
 	conns          sync.WaitGroup
 	watches        atomic.Int64
+	sizes          budget.Sizes
 }
 
 // New returns a server.
@@ -138,6 +140,7 @@ func (s *Server) count(c net.Conn, state http.ConnState) {
 
 func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{Server: s, w: w, r: r, conn: connOf(r), op: &operation{name: "unknown"}, clockError: s.cfg.CheckClock()}
+	x.memory = x.conn.transport.Memory().Reserve()
 	defer x.end()
 	h := w.Header()
 	h.Set("X-Content-Type-Options", "nosniff") // a value that looks like a web page is not run as one
@@ -198,6 +201,7 @@ func (x *exchange) ready() error {
 
 // end releases what the request has held.
 func (x *exchange) end() {
+	x.memory.Shrink(0)
 	if x.leave != nil {
 		x.leave()
 	}

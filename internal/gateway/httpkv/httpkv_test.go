@@ -142,7 +142,17 @@ func (c *cluster) conditions(t *testing.T) {
 	c.want(t, 200, "version", "POST /v1/put/shop/job", "by POST", "If-None-Match", "*")
 	c.want(t, 412, `"value":"by POST"`, "POST /v1/delete/shop/job", "", "If-None-Match", "*")
 	c.want(t, 200, `{"records":[{"key":"job","value":"by POST",`, "POST /v1/getall/shop", `[{"key":"job"},{"key_base64":"/g=="}]`)
+	var taken struct{ Snapshot string }
+	if err := json.Unmarshal([]byte(c.want(t, 200, "snapshot", "POST /v1/snapshot/shop?keep=2m", "").body), &taken); err != nil {
+		t.Fatal(err)
+	}
 	c.want(t, 200, "version", "POST /v1/delete/shop/job", "", "If-Match", "*")
+	c.want(t, 200, "by POST", "GET /v1/kv/shop/job?snapshot="+taken.Snapshot, "")
+	c.want(t, 200, "by POST", "GET /v1/scan/shop?snapshot="+taken.Snapshot, "")
+	c.want(t, 200, "by POST", "POST /v1/getall/shop?snapshot="+taken.Snapshot, `[{"key":"job"}]`)
+	c.want(t, 409, "SNAPSHOT_GONE", "GET /v1/kv/shop/job?snapshot=1767225600000.1025", "")
+	c.want(t, 400, "not the timestamp of a snapshot", "GET /v1/kv/shop/job?snapshot=yesterday", "")
+	c.want(t, 409, "NOT_CONDITIONAL", "POST /v1/snapshot/default", "")
 	c.want(t, 200, `{"records":[null]}`, "POST /v1/getall/shop", `[{"key":"job"}]`)
 	c.want(t, 400, "unknown field", "POST /v1/getall/shop", `[{"key":"job","if":"absent"}]`)
 	c.want(t, 409, "NOT_CONDITIONAL", "POST /v1/getall/default", `[{"key":"job"}]`)
@@ -475,7 +485,7 @@ func (c *cluster) rights(t *testing.T) {
 		{"read,write", "POST /v1/append/shop/k", "1", nil}, {"read,write", "DELETE /v1/kv/shop/k", "", []string{"If-Match", "*"}},
 		{"write", "DELETE /v1/kv/shop/k", "", nil}, {"read,write", "POST /v1/transaction/shop", put, nil},
 		{"write", "POST /v1/put/shop/k", "1", nil}, {"write", "POST /v1/delete/shop/k", "", nil}, {"read", "POST /v1/getall/shop", `[{"key":"k"}]`, nil},
-		{"write", "PUT /v1/kv/shop/k", "1", nil},
+		{"write", "PUT /v1/kv/shop/k", "1", nil}, {"read", "POST /v1/snapshot/shop", "", nil},
 		{"read", "POST /kvasir.kv.v1.KVService/Get", `{"namespace":"shop","key":"aw=="}`, []string{"Content-Type", "application/json"}},
 		{"write", "POST /kvasir.kv.v1.KVService/Put", `{"namespace":"shop","key":"aw=="}`, []string{"Content-Type", "application/json"}},
 		{"operate", "POST /kvasir.kv.v1.KVService/Restore", `{"namespace":"shop"}`, []string{"Content-Type", "application/json"}},

@@ -28,7 +28,14 @@ func (x *exchange) get() error {
 	if err != nil {
 		return err
 	}
+	if err := x.memory.Resize(x.conn.ctx, 2*x.sizes.Expected(x.namespace, x.key)); err != nil {
+		done(err)
+		return err
+	}
 	v, err := x.db.Get(x.within(a.timeout), x.key, a.options...)
+	if err == nil {
+		x.sizes.Note(x.namespace, x.key, len(v.Value))
+	}
 	if errors.Is(err, client.ErrNotFound) {
 		done(nil)
 		return err

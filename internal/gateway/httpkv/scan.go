@@ -6,12 +6,16 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 const linesType = "application/x-ndjson"
+
+// scanBytes is the memory of a usual page, as records and as lines. A scan reserves it for its whole time, since only its first page can be refused.
+const scanBytes = 4 << 20
 
 // Preferences of a scan (RFC 7240).
 const (
@@ -60,6 +64,12 @@ func (x *exchange) sendRecords(a arguments, keys client.Range) error {
 	}
 	if preference != "" {
 		x.w.Header().Set("Preference-Applied", preference)
+	}
+	if preference != preferPage {
+		a.options = append(a.options, clientopt.PagesOfSnapshot(new(uint64)))
+	}
+	if err := x.memory.Resize(x.conn.ctx, scanBytes); err != nil {
+		return err
 	}
 	limit := keys.Limit
 	if len(resume) > 0 {

@@ -2,27 +2,33 @@ package redis
 
 import (
 	"cmp"
+	"errors"
+	"os"
 	"sync"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
 
 // This file reads from a connection while its goroutine does something else.
 
 const (
-	// chunkBytes is how much a connection may always keep. Further chunks count with Server.reserve.
+	// chunkBytes is the size of all chunks but the first, which count in the memory budget.
 	chunkBytes = 64 << 10
 	// blockedWrite is after how long a write is taken to wait for a client that is still sending.
 	blockedWrite = 20 * time.Millisecond
+	// slowRead is after how long a command that only reads looks out for its client's leaving.
+	slowRead = time.Second
 )
 
 // readAhead keeps what a client has sent before the connection was ready for it.
 type readAhead struct {
 	transport *rpc.GatewayConn
 	server    *Server
+	memory    budget.Reservation
 	// chunks[0][taken:] comes next.
 	chunks [][]byte
 	taken  int
@@ -41,7 +47,8 @@ func (a *readAhead) fill() (err error) {
 			if n > 0 {
 				size = chunkBytes
 			}
-			if a.full = n > 1 && !a.server.reserve(chunkBytes); a.full {
+			a.full = n*chunkBytes > a.server.commandBytes() || !a.memory.Try(n*chunkBytes)
+			if a.full {
 				return nil
 			}
 			a.chunks = append(a.chunks, make([]byte, 0, size))
@@ -66,9 +73,7 @@ func (a *readAhead) Read(b []byte) (int, error) {
 
 // drop forgets the first chunk.
 func (a *readAhead) drop() {
-	if len(a.chunks) > 2 {
-		a.server.release(chunkBytes)
-	}
+	a.memory.Shrink((len(a.chunks) - 1) * chunkBytes)
 	a.chunks[0] = nil
 	a.chunks, a.taken = a.chunks[1:], 0
 }
@@ -128,4 +133,36 @@ func (c *conn) flushAndRead() error {
 		}
 	}
 	return cmp.Or(err, demoted)
+}
+
+// departure ends the reads of a client that has gone. A client that gives up and asks again would otherwise have all its attempts running
+// at once. Writes continue, since one that is cut short helps nobody.
+type departure struct {
+	// timer starts to read from the connection, and ended gets a value when that is over.
+	timer *time.Timer
+	ended chan struct{}
+}
+
+// watchForDeparture has the context of the connection cancelled if the client leaves before endWatch is called.
+func (c *conn) watchForDeparture() {
+	c.in.lift()
+	d := &c.departure
+	if d.timer != nil {
+		d.timer.Reset(slowRead)
+		return
+	}
+	d.ended = make(chan struct{}, 1)
+	d.timer = time.AfterFunc(slowRead, func() {
+		if err := c.in.ahead.fill(); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+			c.cancel()
+		}
+		d.ended <- struct{}{}
+	})
+}
+
+func (c *conn) endWatch() {
+	if !c.departure.timer.Stop() {
+		c.in.interrupt()
+		<-c.departure.ended
+	}
 }

@@ -23,8 +23,8 @@ func waitingKeys(namespace string, stored ...[]byte) []waiting.Key {
 }
 
 func (c *call) block() any {
-	keys, shares := c.def.Awaited(c.args)
-	w, began, inVain := c.waiters.Join(c.namespace, c.database.StoredAll(keys), shares), time.Now(), false
+	keys, streams := c.def.Awaited(c.args)
+	w, began, inVain := c.waiters.Join(c.namespace, c.database.StoredAll(keys), c.def.Rivals(c.args), streams), time.Now(), false
 	defer func() { w.Leave(inVain) }()
 	r, err := c.tryKeys(keys, false)
 	blocked := r.Blocked()

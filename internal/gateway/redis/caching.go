@@ -136,9 +136,15 @@ func (c *conn) stopTracking() {
 }
 
 // track notes the keys that some commands are about to read. Without a feed, nobody would tell of their changes, so they are invalid at once.
+// So are those of a conditional standby: its reads may come from a snapshot that is older than the last invalidation.
 func (c *conn) track(commands [][][]byte) {
 	t := c.tracker
-	if t == nil || t.broadcast || t.optIn && !c.caching || c.caller == nil {
+	if t == nil || t.optIn && !c.caching || c.caller == nil {
+		return
+	}
+	ns := c.cfg.Topology().Namespace(c.namespace)
+	trailsFeed := ns != nil && ns.HasStandbyView()
+	if t.broadcast && !trailsFeed {
 		return
 	}
 	for _, args := range commands {
@@ -152,7 +158,7 @@ func (c *conn) track(commands [][][]byte) {
 		}
 		from, refused := (&call{conn: c}).follow(t)
 		for _, key := range keys {
-			if refused == "" {
+			if refused == "" && !trailsFeed {
 				t.Reads(from.namespace, c.database, key)
 			} else {
 				t.to.Add(string(key))

@@ -21,9 +21,12 @@ type call struct {
 	// reply is encoded. large is its size if it was counted, and has to be ended: see counted.
 	reply []byte
 	large int
-	// late is set if there was no room for the reply, so that the command has to run again. waitForRoom makes it wait for room.
-	late, waitForRoom bool
-	wrote             []written
+	// late is set if there was no room for the reply, so that the command has to run again. dropped is the size of that reply.
+	late    bool
+	dropped int
+	// reserved is set if the memory for the reply was taken before the command ran.
+	reserved bool
+	wrote    []written
 	// script is the hash of the script that the command runs.
 	script string
 	// aborted is set if the command was ended at a limit.
@@ -87,8 +90,8 @@ func (c *call) run() {
 	default:
 		reply = c.serveByEngine()
 	}
-	if _, failed := reply.(engine.Error); failed && queues {
-		c.queue.broken = true
+	if refusal, failed := reply.(engine.Error); failed && queues {
+		c.breakTransaction(refusal)
 	}
 	c.reply = engine.AppendReply(c.reply, reply, c.resp3)
 }
@@ -198,33 +201,44 @@ func (c *call) replicas() int {
 	return topology.DefaultN
 }
 
-// Replies that find no room wait for it, up to roomTimeout.
-const (
-	roomTimeout      = 5 * time.Second
-	roomPollInterval = 50 * time.Millisecond
-)
-
-// counted returns a reply once there is room for it. Replies that were made before may take up the room. One that cannot be made again is
-// counted in any case.
+// counted returns a reply that has been counted in the memory budget. If there is no room for it and the command can run again, the reply is
+// dropped at once: a thousand replies that waited for room would take just the memory that is lacking.
 func (c *call) counted(reply []byte) any {
-	for began := time.Now(); !c.admitReply(len(reply), c.repeatable()); time.Sleep(roomPollInterval) {
-		if c.late = !c.waitForRoom; c.late {
-			return engine.Encoded(nil)
-		}
-		if time.Since(began) >= roomTimeout || c.ctx.Err() != nil {
-			return c.noRoomForReply(len(reply))
-		}
+	if len(c.args) > 1 && c.repeatable() {
+		c.sizes.Note(c.namespace, c.args[1], len(reply))
+	}
+	if !c.transport.Reply(len(reply), c.repeatable() && !c.reserved) {
+		c.late, c.dropped = true, len(reply)
+		return engine.Encoded(nil)
 	}
 	c.large = len(reply)
 	return engine.Encoded(reply)
 }
 
-func (c *call) noRoomForReply(bytes int) engine.Error {
-	if bytes <= engine.SmallBytes {
-		return c.reported(engine.Errorf("TRYAGAIN too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10))
+// runAlone runs a command beside no others of its connection. If there is no room for its reply, it waits for that and runs again.
+func (c *call) runAlone() {
+	c.run()
+	if c.late {
+		bytes := c.dropped
+		*c = c.call(c.args)
+		c.runReserving(bytes)
 	}
-	return c.reported(engine.Errorf("TRYAGAIN the node has no room for a reply of %d MiB beside the replies, pipelines and transactions of its clients: "+
-		"try again, or raise the limit with kvctl config set %s", bytes>>20, topology.KeyMaxCommandBytes))
+}
+
+// runReserving is runAlone for a command whose reply is expected to have a size, or 0 if that is not known. It waits for the memory first.
+func (c *call) runReserving(replyBytes int) {
+	if replyBytes == 0 {
+		c.runAlone()
+		return
+	}
+	memory := c.transport.Memory().Reserve()
+	defer memory.Shrink(0)
+	if err := memory.Resize(c.ctx, 2*replyBytes); err != nil {
+		c.reply = engine.AppendReply(nil, c.reported(errorReply(err)), c.resp3)
+		return
+	}
+	c.reserved = true
+	c.run()
 }
 
 func (c *call) repeatable() bool {

@@ -63,7 +63,7 @@ func (s *Server) countKeys(ctx context.Context, ns *topology.Namespace) *[databa
 func (k *census) count(ctx context.Context, c *client.Client, ns *topology.Namespace) {
 	began, counts := time.Now(), &[database.Count]keyCount{}
 	db := database.Number(0).Within(ns)
-	for rec, err := range c.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(ns.Name)) {
+	for rec, err := range c.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(ns.Name), client.NoSnapshot()) {
 		if err != nil {
 			counts = nil
 			break

@@ -286,13 +286,13 @@ func clientCommand(c *call) any {
 		return c.name
 	case what == "setname" && n == 3:
 		if !isName(c.args[2]) {
-			return errBadName
+			return badName(c.args[2])
 		}
 		c.name = string(c.args[2])
 		return engine.OK
 	case what == "setinfo" && n == 4:
 		if !isName(c.args[3]) {
-			return errBadName
+			return badName(c.args[3])
 		}
 		switch strings.ToLower(string(c.args[2])) {
 		case "lib-name":

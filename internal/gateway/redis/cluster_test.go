@@ -33,6 +33,12 @@ type cluster struct {
 
 func startCluster(t testing.TB, nodes int, change ...func(*orchestrator.Config)) *cluster {
 	t.Helper()
+	return startClusterWith(t, nodes, 0, change...)
+}
+
+// startClusterWith is startCluster for nodes that know how much memory they may use.
+func startClusterWith(t testing.TB, nodes int, memoryBytes uint64, change ...func(*orchestrator.Config)) *cluster {
+	t.Helper()
 	a := loopback.Addresses(t, 4+4*nodes)
 	logger := slog.New(slog.DiscardHandler)
 	orch := orchestrator.Defaults()
@@ -55,7 +61,7 @@ func startCluster(t testing.TB, nodes int, change ...func(*orchestrator.Config))
 	defer cancel()
 	var endpoints []string
 	for i := range nodes {
-		cfg, at := node.Defaults(), a[4+4*i:]
+		cfg, at := node.DefaultsFor(memoryBytes), a[4+4*i:]
 		cfg.Name = fmt.Sprint("node", i+1)
 		cfg.DataDir, cfg.Orchestrators = filepath.Join(t.TempDir(), cfg.Name), []string{a[0]}
 		cfg.Listen, cfg.AdminListen, cfg.GossipListen, cfg.RedisListen = at[0], at[1], at[2], at[3]

@@ -274,7 +274,7 @@ func TestAMirrorFollowsCollectionsInAFeedWithoutValues(t *testing.T) {
 	}
 	r := dial(t, c.gateways[0])
 	r.becomes("+OK\r\n", "select", "keys")
-	m, err := c.Mirror(t.Context(), client.Range{}, client.Namespace("keys"))
+	m, err := c.Mirror(t.Context(), client.Range{}, client.Namespace("keys"), client.NoSnapshot())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,12 +8,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/tracking"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
@@ -26,7 +26,9 @@ type conn struct {
 	*Server
 	transport *rpc.GatewayConn
 	ctx       context.Context
+	cancel    context.CancelFunc
 	in        input
+	departure departure
 	out       []byte
 	// waiting are the sizes of large replies that out has.
 	waiting []int
@@ -51,9 +53,11 @@ type conn struct {
 	queue *queue
 	// watches has the keys as they were at WATCH.
 	watches map[watchedKey]engine.Row
-	// transactionBytes is the memory of the queue and the watches. transactionReserve has the part of it above maxQueuedBytes.
-	transactionBytes   int
-	transactionReserve reservation
+	// transactionBytes is the memory of the queue and the watches. transactionMemory counts it in the budget.
+	transactionBytes  int
+	transactionMemory budget.Reservation
+	// working counts the memory of the commands that run: see workingBytes.
+	working budget.Reservation
 	// listener is set from the first subscription on.
 	listener *listener
 	// tracker is set while tracking is on. caching is set from CLIENT CACHING YES until after the next command or transaction.
@@ -70,8 +74,13 @@ type conn struct {
 func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
 	c := &conn{Server: s, transport: transport, begun: time.Now(), mailbox: tracking.NewMailbox()}
 	c.id = int64(s.cfg.Roster.Self()%(1<<20)<<32) + s.lastID.Add(1)%(1<<32) // programs keep it in a float
-	c.transactionReserve.server = s
-	c.in = input{transport: transport, accepted: accepted, stopping: s.stopping, most: c.mostBytes, ahead: readAhead{transport: transport, server: s}}
+	memory := transport.Memory()
+	c.transactionMemory = memory.Reserve()
+	c.working = memory.Reserve()
+	c.in = input{
+		transport: transport, accepted: accepted, stopping: s.stopping, most: c.mostBytes, mostWords: c.mostWords, patience: c.patience, memory: memory.Reserve(),
+		ahead: readAhead{transport: transport, server: s, memory: memory.Reserve()},
+	}
 	return c
 }
 
@@ -79,9 +88,9 @@ func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
 func (c *conn) serve() {
 	ctx, cancel := c.transport.Context(c.work)
 	defer cancel()
-	c.ctx = slowlog.WithCollector(ctx, &c.requests)
-	defer c.in.release()
-	defer c.in.ahead.close()
+	c.ctx, c.cancel = slowlog.WithCollector(ctx, &c.requests), cancel
+	defer c.in.close()
+	defer c.endReplies()
 	defer c.stopListening()
 	defer c.endTransaction()
 	c.forget()
@@ -97,9 +106,7 @@ func (c *conn) serve() {
 		var broken protocolError
 		switch {
 		case errors.As(err, &large):
-			if c.send((&call{conn: c}).reported(errorReply(large.cause))); c.queue != nil {
-				c.queue.broken = true
-			}
+			c.refuse(large.cause)
 		case errors.As(err, &broken):
 			c.send(engine.Error("ERR " + broken.Error()))
 			c.done = true
@@ -107,10 +114,35 @@ func (c *conn) serve() {
 		case err != nil:
 			return
 		}
-		err = c.runPipeline(commands, maxJoinedCommands)
+		err = c.runWithinBudget(commands)
 		if c.showActivity(nil); err != nil || c.flushAndRead() != nil || c.pushInvalidations() != nil {
 			return
 		}
+	}
+}
+
+// runWithinBudget runs commands in as many parts as the memory budget demands.
+func (c *conn) runWithinBudget(commands [][][]byte) error {
+	defer c.working.Shrink(0)
+	for len(commands) > 0 && !c.done {
+		c.locate()
+		part, refusal := c.affordable(commands)
+		commands = commands[len(part):]
+		if refusal != nil {
+			c.refuse(refusal)
+		} else if err := c.runPipeline(part, maxJoinedCommands); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// refuse answers a command that was dropped without a look at it.
+func (c *conn) refuse(cause error) {
+	refusal := (&call{conn: c}).reported(errorReply(cause))
+	c.send(refusal)
+	if c.queue != nil {
+		c.breakTransaction(refusal)
 	}
 }
 
@@ -122,14 +154,20 @@ const flushBytes = 32 << 10
 
 func (c *conn) flush() error {
 	_, err := c.transport.Write(c.out)
-	for _, size := range c.waiting {
-		c.endReply(size)
-	}
-	c.out, c.waiting = c.out[:0], c.waiting[:0]
+	c.endReplies()
+	c.out = c.out[:0]
 	if cap(c.out) > baseBytes {
 		c.out = nil
 	}
 	return err
+}
+
+// endReplies releases the memory of the replies that have been written or dropped.
+func (c *conn) endReplies() {
+	for _, size := range c.waiting {
+		c.transport.Written(size)
+	}
+	c.waiting = c.waiting[:0]
 }
 
 // forget makes the client who it is without a login: the user of its certificate, if it has one.
@@ -200,31 +238,6 @@ func alone(args [][]byte) bool {
 	return def == nil || !def.NamesKeys() || !def.Fits(args) || def.Has(engine.Blocks)
 }
 
-// readResult is the result of a get.
-type readResult struct {
-	client.Value
-	err error
-}
-
-// prefetch reads the keys of GET commands all at once, so that these need no goroutines. It shows nothing: each call still checks
-// whether it may run, and the rights of the user. It returns the size of the values.
-func (c *conn) prefetch(gets []*call) (size int) {
-	if len(gets) < 2 || c.db() == nil || c.cfg.Reader.GetEach == nil || c.caller == nil || !c.caller.Uses(c.located, c.namespace) {
-		return 0
-	}
-	results := make([]readResult, len(gets))
-	c.cfg.Reader.GetEach(c.ctx, c.namespace, topology.Convert(gets, func(get *call) []byte { return c.database.Stored(get.args[1]) }), func(i int, v client.Value, err error) {
-		if size += len(v.Value); err == nil || errors.Is(err, client.ErrNotFound) {
-			results[i], gets[i].ahead = readResult{v, err}, &results[i]
-		}
-	})
-	return size
-}
-
-// crowdedBytes is from how many bytes of values on the other gets of a batch are taken to have found no room. Side by side they would
-// refuse each other again and again, on a busy machine until their deadlines.
-const crowdedBytes = 1 << 20
-
 // begin precedes commands that run at once.
 func (c *conn) begin(commands [][][]byte) {
 	c.push()
@@ -240,36 +253,10 @@ func (c *conn) run(commands [][][]byte) error {
 		defer func() { c.caching = c.caching && c.queue != nil }()
 	}
 	calls := make([]call, len(commands))
-	var others sync.WaitGroup
-	var gets []*call
 	for i, args := range commands {
 		calls[i] = c.call(args)
-		switch next := &calls[i]; {
-		case len(commands) == 1:
-			next.waitForRoom = true
-			next.run()
-		case next.def.Name == "get":
-			gets = append(gets, next)
-		default:
-			c.cfg.Pool.GoFor(&others, next.run)
-		}
 	}
-	began := time.Now()
-	crowded := c.prefetch(gets) >= crowdedBytes
-	if len(gets) > 1 {
-		gets[0].logIfSlow(commands, time.Since(began))
-	}
-	for _, get := range gets {
-		switch {
-		case get.ahead != nil:
-			get.run()
-		case crowded:
-			get.late = true
-		default:
-			c.cfg.Pool.GoFor(&others, get.run)
-		}
-	}
-	others.Wait()
+	c.runCalls(calls, commands)
 	if i := slices.IndexFunc(calls, func(c call) bool { return c.late }); i >= 0 {
 		return c.inTurn(calls, i)
 	}
@@ -285,6 +272,48 @@ func (c *conn) run(commands [][][]byte) error {
 	}
 	c.transport.End(len(calls), size)
 	return nil
+}
+
+// runCalls runs the calls of some commands side by side.
+func (c *conn) runCalls(calls []call, commands [][][]byte) {
+	if c.queue == nil && !slices.ContainsFunc(calls, call.outlivesClient) {
+		c.watchForDeparture()
+		defer c.endWatch()
+	}
+	var others sync.WaitGroup
+	var gets []*call
+	for i := range calls {
+		switch next := &calls[i]; {
+		case len(calls) == 1:
+			next.runAlone()
+		case next.def.Name == "get":
+			gets = append(gets, next)
+		default:
+			c.cfg.Pool.GoFor(&others, next.run)
+		}
+	}
+	began := time.Now()
+	crowded, release := c.prefetch(gets)
+	defer release()
+	if len(gets) > 1 {
+		gets[0].logIfSlow(commands, time.Since(began))
+	}
+	for _, get := range gets {
+		switch {
+		case get.ahead != nil:
+			get.run()
+		case crowded:
+			get.late = true
+		default:
+			c.cfg.Pool.GoFor(&others, get.run)
+		}
+	}
+	others.Wait()
+}
+
+// outlivesClient reports whether a command has to run on if its client leaves, or looks out for that itself.
+func (c call) outlivesClient() bool {
+	return c.def == nil || c.def.TraitsOf(c.args).Has(engine.Writes|engine.Publishes|engine.Script|engine.Connection|engine.Blocks|engine.Sleeps)
 }
 
 func (c *conn) call(args [][]byte) call {
@@ -310,7 +339,7 @@ func (c *conn) take(done *call) {
 func (c *conn) inTurn(calls []call, late int) error {
 	for i := late; i < len(calls); i++ {
 		if again := &calls[i]; again.large > 0 && again.repeatable() {
-			c.endReply(again.large)
+			c.transport.Written(again.large)
 			again.reply, again.ahead, again.large, again.late = nil, nil, 0, true
 		}
 	}
@@ -320,13 +349,12 @@ func (c *conn) inTurn(calls []call, late int) error {
 		if calls[i].late {
 			if err := c.flushAndRead(); err != nil {
 				for _, left := range calls[i:] {
-					c.endReply(left.large)
+					c.transport.Written(left.large)
 				}
 				return err
 			}
 			calls[i] = c.call(calls[i].args)
-			calls[i].waitForRoom = true
-			calls[i].run()
+			calls[i].runReserving(c.expectedReply(calls[i].args))
 		}
 		size += len(calls[i].reply)
 		c.take(&calls[i])

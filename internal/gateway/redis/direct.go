@@ -3,6 +3,7 @@ package redis
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"math"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -37,19 +39,35 @@ const conflictTimeout = 5 * time.Second
 
 var errAlwaysAhead = &kverror.Error{Reason: kverror.ReasonContended, Message: "other writes of the key were always ahead: nothing was written"}
 
+// scanPageBytes is about the memory of a page of keys.
+const scanPageBytes = 1 << 20
+
 // directly runs a program by single requests. Each has its own deadline, and no other client waits for the program. So it needs no limit of
 // time, and DBSIZE, KEYS and SCAN can read any number of keys.
 func (c *call) directly(p *engine.Program, f engine.Footprint) (engine.Result, error) {
 	env := c.envHere()
 	env.Limits.NoWorkLimit = true
+	var noMemory error
 	if f.Any.Has(engine.AllKeys) {
-		growing := &reservation{server: c.Server}
-		defer growing.resize(0) // call.counted counts the finished reply
-		env.Limits.Reserve = growing.resize
+		growing := c.transport.Memory().Reserve()
+		defer growing.Shrink(0) // call.counted counts the finished reply
+		if err := growing.Resize(c.ctx, scanPageBytes); err != nil {
+			return engine.Result{}, err
+		}
+		if c.def.Name == "keys" { // all of its reply counts
+			env.Limits.Bytes = scanPageBytes
+		}
+		env.Limits.Reserve = func(bytes int) bool {
+			if bytes > c.commandBytes() {
+				return false
+			}
+			noMemory = growing.Resize(c.ctx, scanPageBytes+bytes)
+			return noMemory == nil
+		}
 	}
 	for began := time.Now(); time.Since(began) < conflictTimeout; {
 		if r, err := engine.Execute(c.ctx, p, &directRows{call: c}, env); err != errRaced {
-			return r, err
+			return r, cmp.Or(noMemory, err)
 		}
 	}
 	return engine.Result{}, errAlwaysAhead
@@ -160,15 +178,35 @@ func (r *directRows) Operate(ops []engine.Operation) error {
 	} else if ops[0].Verb == engine.Store {
 		return r.storeAll(ops)
 	}
-	parts, errs := make([]call, min(len(ops), keysAtOnce)), make([]error, len(ops))
-	var size atomic.Int64 // of the values, which are no longer read once there are too many
+	parts := make([]call, min(len(ops), keysAtOnce))
+	errs := make([]error, len(parts))
+	var size atomic.Int64    // of the values, which are no longer read once there are too many
+	var counted atomic.Int64 // of those, what the memory budget has granted
+	memory := r.transport.Memory()
+	defer func() {
+		if counted.Load() > 0 { // call.counted counts the finished reply
+			memory.Release(int(counted.Load()))
+		}
+	}()
 	var all sync.WaitGroup
 	for p := range parts {
 		parts[p].conn = r.conn
 		r.cfg.Pool.GoFor(&all, func() {
 			for i := p; i < len(ops) && size.Load() <= engine.SmallBytes; i += len(parts) {
-				errs[i] = (&directRows{call: &parts[p]}).operate(&ops[i])
-				size.Add(int64(len(ops[i].Value)))
+				err := (&directRows{call: &parts[p]}).operate(&ops[i])
+				if err != nil {
+					errs[p] = err
+					return
+				}
+				bytes := len(ops[i].Value)
+				if size.Add(int64(bytes)) <= budget.SmallBytes {
+					continue
+				}
+				if !memory.Try(bytes) {
+					errs[p] = budget.Exhausted(bytes)
+					return
+				}
+				counted.Add(int64(bytes))
 			}
 		})
 	}
@@ -223,6 +261,7 @@ func (c *call) write(op *engine.Operation, options []client.CallOption) error {
 	var n client.Number
 	switch db := c.db(); op.Verb {
 	case engine.Store:
+		c.sizes.Note(c.namespace, op.Key, len(op.Value))
 		n.Receipt, err = db.Put(c.ctx, op.Key, op.Value, append(options, expiryOption(op.Expiry))...)
 	case engine.Delete:
 		n.Receipt, err = db.Delete(c.ctx, op.Key, options...)
@@ -284,11 +323,18 @@ func (r *directRows) Scan(keys engine.Range, yield func(key, value []byte) bool)
 		return err
 	}
 	defer func() { done(err) }()
-	wanted, options := client.Range{Prefix: keys.Prefix, Start: keys.Start, Limit: keys.Limit, KeysOnly: !keys.Values}, []client.CallOption{r.ns()}
+	if keys.Limit > 0 { // a step of SCAN
+		return scanRows(r.ctx, r.db(), keys, yield, r.ns(), client.NoSnapshot())
+	}
+	return scanRows(r.ctx, r.db(), keys, yield, r.ns())
+}
+
+func scanRows(ctx context.Context, db *client.Client, keys engine.Range, yield func(key, value []byte) bool, options ...client.CallOption) error {
+	wanted := client.Range{Prefix: keys.Prefix, Start: keys.Start, Limit: keys.Limit, KeysOnly: !keys.Values}
 	if keys.Values {
 		wanted.End, options = partition.PagePrefix(nil), append(options, clientopt.Raw())
 	}
-	for rec, err := range r.db().Scan(r.ctx, wanted, options...) {
+	for rec, err := range db.Scan(ctx, wanted, options...) {
 		if err != nil || !yield(rec.Key, rec.Value) {
 			return err
 		}

@@ -153,6 +153,15 @@ func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint) (
 		}
 		defer func() { done(err) }()
 	}
+	ns := c.cfg.Topology().Namespace(c.namespace)
+	if ns == nil || !ns.HasStandbyView() {
+		return c.tryPaths(paths, p, f)
+	}
+	return readingWhole(c.ctx, &c.cfg, ns, p, c.envHere(), f.Any.Has(engine.Writes), func() (engine.Result, error) { return c.tryPaths(paths, p, f) })
+}
+
+// tryPaths runs a program by the first path that can.
+func (c *call) tryPaths(paths []path, p *engine.Program, f engine.Footprint) (r engine.Result, err error) {
 	var receipt client.Receipt
 	if err = engine.ErrDeclined; paths[0] == round {
 		r, receipt, err = c.inRound(p, f)

@@ -12,8 +12,10 @@ import (
 
 	"github.com/tidwall/redcon"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/stepwise"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 )
@@ -42,9 +44,9 @@ func (e protocolError) Error() string { return "Protocol error: " + string(e) }
 type extent struct {
 	// at is how many bytes belong to it, as far as is known, and need how many there must be to continue.
 	at, need int
-	// begun is set after the first line, and left is how many arguments follow.
-	begun bool
-	left  int
+	// begun is set after the first line. words is how many the command has, and left how many of them follow.
+	begun       bool
+	words, left int
 }
 
 // scan continues in b, which begins with the command. It returns false if bytes are missing.
@@ -73,7 +75,7 @@ func (x *extent) scan(b []byte) (complete bool, _ error) {
 		if n > maxArguments {
 			return false, protocolError(fmt.Sprintf("a command can have at most %d arguments: split it", maxArguments))
 		}
-		x.begun, x.at, x.left = true, next, n
+		x.begun, x.at, x.words, x.left = true, next, n, n
 	}
 	for x.left > 0 {
 		if x.at >= len(b) {
@@ -124,14 +126,18 @@ type input struct {
 	keep bool
 	// stopping ends when no further commands are to be read.
 	stopping context.Context
-	// most is conn.mostBytes.
-	most func() (bytes int, settings string)
+	// most is conn.mostBytes, and mostWords conn.mostWords.
+	most      func() (bytes int, settings string)
+	mostWords func() int
+	// patience is conn.patience.
+	patience func() time.Duration
+	// memory counts buf in the budget, with what its commands become.
+	memory budget.Reservation
 	// buf[start:end] was read and not taken. Commands that were taken last are parts of buf.
 	buf        []byte
 	start, end int
 	ahead      readAhead
 	extent     extent
-	slots      [][]byte // of the arguments that were taken last
 	// broken is why nothing more can be taken, once all commands before that were.
 	broken error
 	// leave gives back the room of a large command, for which admitted bytes were granted.
@@ -149,7 +155,7 @@ func (e errTooLarge) Error() string { return e.cause.Error() }
 // next waits for commands, and returns all that are there. They are valid until the next call.
 func (in *input) next(ctx context.Context) (commands [][][]byte, _ error) {
 	in.release()
-	in.slots = in.slots[:0]
+	in.trim()
 	for {
 		for in.broken == nil && in.start < in.end && len(commands) < maxBatch {
 			b := in.buf[in.start:in.end]
@@ -163,11 +169,12 @@ func (in *input) next(ctx context.Context) (commands [][][]byte, _ error) {
 			}
 			b = b[:in.extent.at:in.extent.at]
 			in.start += len(b)
+			words := make([][]byte, 0, max(in.extent.words, 0))
 			in.extent = extent{}
 			if b[0] == '*' && (b[1] == '-' || b[1] == '0') {
 				continue // without arguments
 			}
-			_, args, _, _, err := redcon.ReadNextCommand(b, in.slots[len(in.slots):])
+			_, args, _, _, err := redcon.ReadNextCommand(b, words)
 			if err != nil {
 				in.broken = protocolError(strings.TrimPrefix(err.Error(), "Protocol error: "))
 				break
@@ -180,9 +187,6 @@ func (in *input) next(ctx context.Context) (commands [][][]byte, _ error) {
 			}
 			if len(args) > 0 {
 				commands = append(commands, args)
-				if n := len(in.slots) + len(args); n <= cap(in.slots) {
-					in.slots = in.slots[:n]
-				}
 			}
 		}
 		if len(commands) > 0 {
@@ -212,37 +216,79 @@ func (in *input) fill(ctx context.Context) error {
 	if need > most {
 		return in.drop(fmt.Errorf("the command has %d bytes or more, and at most %d are served: split it, or raise %s with kvctl config set", need, most, settings))
 	}
+	if in.extent.words > in.mostWords() {
+		return in.drop(fmt.Errorf("the command has %d arguments, and at most %d are served: split it, or raise %s with kvctl config set",
+			in.extent.words, in.mostWords(), topology.KeyMaxCommandBytes))
+	}
 	if have == len(in.buf) && need < 2*have {
 		need = min(2*have, most) // of many small arguments, nobody knows how many bytes are to come
 	}
-	if need > rpc.LargeBytes && need > in.admitted { // it waits for room before more of it is read
-		in.release()
-		leave, err := in.transport.Receive(ctx, need)
-		if err != nil {
-			return in.drop(err)
-		}
-		in.leave, in.admitted = leave, need
+	if err := in.admit(ctx, need); err != nil && in.extent.begun {
+		return in.drop(err)
+	} else if err != nil { // a long line has no size by which it could be skipped
+		return protocolError(errorText(err))
 	}
-	if in.end == len(in.buf) && in.end > 0 { // more is likely to wait, and the more commands are taken at once, the more share a round
-		need = max(need, chunkBytes)
+	// If the buffer was full, more is likely to wait. The more commands are taken at once, the more of them share a round.
+	wasFull := in.end == len(in.buf) && in.end > 0
+	if wasFull && need < chunkBytes && in.memory.TrySpare(max(budget.Expansion*chunkBytes, in.memory.Bytes())) {
+		need = chunkBytes
 	}
 	switch {
 	case need > len(in.buf):
-		size := max(need, baseBytes)
-		in.buf = stepwise.Append(make([]byte, 0, size), in.buf[in.start:in.end])[:size]
+		in.resize(need)
 	case have <= baseBytes/2 && len(in.buf) > baseBytes && need <= baseBytes:
-		buf := make([]byte, baseBytes) // the large buffer is not needed now
-		copy(buf, in.buf[in.start:in.end])
-		in.buf = buf
+		in.resize(baseBytes)
 	case in.start > 0:
-		copy(in.buf, in.buf[in.start:in.end])
+		in.start, in.end = 0, copy(in.buf, in.buf[in.start:in.end])
 	}
-	in.start, in.end = 0, have
 	return in.read(have > 0, need)
 }
 
-// read reads what is there, or waits for it: without end for a command, and not too long for the rest of one.
+// admit waits until a command of a size may be read.
+func (in *input) admit(ctx context.Context, size int) error {
+	if err := in.memory.ResizeWithin(ctx, budget.Expansion*max(size, len(in.buf)), in.patience()); err != nil {
+		return err
+	}
+	if size <= max(rpc.LargeBytes, in.admitted) {
+		return nil
+	}
+	in.release()
+	leave, err := in.transport.Receive(ctx, size)
+	if err == nil {
+		in.leave, in.admitted = leave, size
+	}
+	return err
+}
+
+// resize moves what has not been taken to the start of a new buffer.
+// REQUIRES: in.memory has room for the buffer.
+func (in *input) resize(size int) {
+	size = max(size, baseBytes)
+	have := stepwise.Append(make([]byte, 0, size), in.buf[in.start:in.end])
+	in.buf, in.start, in.end = have[:size], 0, len(have)
+	in.memory.Shrink(budget.Expansion * size)
+}
+
+// trim gives up the buffer of a large command that has been served.
+func (in *input) trim() {
+	have := in.end - in.start
+	if len(in.buf) > chunkBytes && have <= chunkBytes {
+		in.resize(have)
+	}
+	in.memory.Shrink(budget.Expansion * len(in.buf))
+}
+
+// close releases all memory.
+func (in *input) close() {
+	in.release()
+	in.ahead.close()
+	in.memory.Shrink(0)
+}
+
+// read reads what is there, or waits for it: without end for a command, and not too long for the rest of one. A transaction that has the lane
+// of the budget counts as one command, since all other large requests wait for it.
 func (in *input) read(half bool, need int) error {
+	half = half || (in.keep && in.transport.Memory().InLane())
 	if half || in.waits {
 		deadline := time.Time{}
 		if half {
@@ -283,6 +329,9 @@ func (in *input) drop(cause error) error {
 			break
 		}
 		missing := x.need - in.end
+		if missing <= 0 && x.at > 0 { // what has been scanned makes room
+			continue
+		}
 		if missing <= 0 && in.end == len(in.buf) {
 			return protocolError("too big bulk count string")
 		}

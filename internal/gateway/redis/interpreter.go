@@ -23,7 +23,7 @@ type Interpreter struct {
 	env engine.Env
 }
 
-// NewInterpreter returns an interpreter. It needs Topology, Run, Hub, Scripts, Cursors, Lookups and Crossings.
+// NewInterpreter returns an interpreter. It needs Topology, Run, Get, ReadWhole, Hub, Scripts, Cursors, Lookups and Crossings.
 func NewInterpreter(cfg Config) *Interpreter {
 	i := &Interpreter{cfg: cfg, env: newEnv(&cfg)}
 	i.env.Interest = &waiting.Interest{}
@@ -143,8 +143,14 @@ func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.
 			return nil, refusal("command %d is unknown, has the wrong number of words, names no keys, or writes without being allowed to", n+1)
 		}
 	}
+	if req.GetSnapshot() != 0 {
+		return i.serveSnapshot(ctx, ns, p, req)
+	}
 	i.cfg.Crossings.ObserveCall(name, req.GetKey(), p)
-	r, _, err := runInRound(ctx, &i.cfg, ns, p, [][]byte{req.GetKey()}, req.GetWrites())
+	r, err := readingWhole(ctx, &i.cfg, ns, p, envIn(i.env, i.cfg.Topology(), name), req.GetWrites(), func() (engine.Result, error) {
+		r, _, err := runInRound(ctx, &i.cfg, ns, p, [][]byte{req.GetKey()}, req.GetWrites())
+		return r, err
+	})
 	if replaced(err) {
 		return i.Serve(ctx, req)
 	} else if err == engine.ErrDeclined {

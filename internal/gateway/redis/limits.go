@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 	"strings"
@@ -28,54 +29,56 @@ func (c *conn) mostBytes() (bytes int, settings string) {
 	return most, "max_value_bytes or max_batch_bytes"
 }
 
-// reserve counts bytes that a connection keeps of commands that cannot run yet, or of a long reply, or reports that the node has no room for them. All
-// connections share as much as one command may take.
-func (s *Server) reserve(bytes int) bool {
-	if s.reserved.Add(int64(bytes)) > int64(s.commandBytes()) {
-		s.release(bytes)
-		return false
+const (
+	// workingWordBytes is the memory that each word of a command takes while the command runs, besides the word itself.
+	workingWordBytes = 256
+	// workingCallBytes is that of a command which runs beside others: mostly the stacks of its goroutine and its request.
+	workingCallBytes = 8 << 10
+)
+
+// mostWords returns how many words a command may have.
+func (c *conn) mostWords() int { return c.commandBytes() / workingWordBytes }
+
+// workingBytes returns the memory that commands take while they run at once, besides their bytes.
+func (c *conn) workingBytes(commands [][][]byte) int {
+	bytes := len(commands) * workingCallBytes
+	for _, args := range commands {
+		bytes += len(args)*workingWordBytes + 2*c.expectedReply(args)
+		if len(args) > 2 && engine.Find(args).TraitsOf(args).Has(engine.KeyByKey) { // its keys may each get a goroutine and a request
+			bytes += min(len(args)-1, keysAtOnce) * 2 * workingCallBytes
+		}
 	}
-	return true
+	return bytes
 }
 
-func (s *Server) release(bytes int) { s.reserved.Add(-int64(bytes)) }
-
-// reservation is memory that Server.reserve has counted, for something that grows.
-type reservation struct {
-	server *Server
-	bytes  int
+// expectedReply returns the size of the last reply for the first key of a read, if that was large.
+func (c *conn) expectedReply(args [][]byte) int {
+	if len(args) < 2 || c.queue != nil {
+		return 0
+	}
+	bytes := c.sizes.Expected(c.namespace, args[1])
+	if bytes > 0 && engine.Find(args).TraitsOf(args).Has(engine.Writes) {
+		return 0
+	}
+	return bytes
 }
 
-// resize reports whether the node has room for a new size. Shrinking always succeeds.
-func (r *reservation) resize(bytes int) bool {
-	if bytes < r.bytes {
-		r.server.release(r.bytes - bytes)
-	} else if bytes > r.bytes && !r.server.reserve(bytes-r.bytes) {
-		return false
+// affordable returns the first commands of a pipeline, as many as the memory budget lets run at once. It waits only for the memory of
+// the first one, and fails if that does not come. SELECT ends them, since the next ones may be for another namespace.
+func (c *conn) affordable(commands [][][]byte) ([][][]byte, error) {
+	if i := slices.IndexFunc(commands, isSelect); i >= 0 {
+		commands = commands[:i+1]
 	}
-	r.bytes = bytes
-	return true
+	for n := len(commands); n > 1; n /= 4 {
+		if c.working.TrySpare(c.workingBytes(commands[:n])) {
+			return commands[:n], nil
+		}
+	}
+	return commands[:1], c.working.Resize(c.ctx, c.workingBytes(commands[:1]))
 }
 
-// admitReply is rpc.GatewayConn.Reply, and endReply must follow it. The reply of a large command would never fit into what all others
-// share, so it counts with reserve.
-func (c *conn) admitReply(bytes int, repeatable bool) bool {
-	switch {
-	case bytes <= engine.SmallBytes:
-		return c.transport.Reply(bytes, repeatable)
-	case repeatable:
-		return c.reserve(bytes)
-	}
-	c.reserved.Add(int64(bytes))
-	return true
-}
-
-func (c *conn) endReply(bytes int) {
-	if bytes <= engine.SmallBytes {
-		c.transport.Written(bytes)
-	} else {
-		c.release(bytes)
-	}
+func isSelect(args [][]byte) bool {
+	return len(args) == 2 && bytes.EqualFold(args[0], []byte("select"))
 }
 
 // limitSettings are the limits that an operator can raise. Their refusals name them.

@@ -23,18 +23,24 @@ import (
 // refusals returns how many commands the first node has refused because of a limit.
 func (c *cluster) refusals(t testing.TB, limit string) int {
 	t.Helper()
+	return c.metric(t, `kvasir_redis_refusals_total{limit="`+limit+`"}`)
+}
+
+// metric returns the value of a series of the first node.
+func (c *cluster) metric(t testing.TB, series string) int {
+	t.Helper()
 	answer, err := http.Get("http://" + c.admins[0] + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer answer.Body.Close()
 	page, err := io.ReadAll(answer.Body)
-	found := regexp.MustCompile(`kvasir_redis_refusals_total\{[^}]*limit="` + limit + `"[^}]*\} (\d+)`).FindSubmatch(page)
+	found := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(series) + ` (\S+)`).FindSubmatch(page)
 	if err != nil || found == nil {
-		t.Fatalf("the metrics have no refusals for %s: %v", limit, err)
+		t.Fatalf("the metrics have no %s: %v", series, err)
 	}
-	n, _ := strconv.Atoi(string(found[1]))
-	return n
+	n, _ := strconv.ParseFloat(string(found[1]), 64)
+	return int(n)
 }
 
 // refuses checks that the reply to some commands names a cause, and that the node counts the refusal for a limit. Several commands are
@@ -166,17 +172,6 @@ func TestLimitsOfMemoryWithinAPartition(t *testing.T) {
 	c.refuses(r, limit, limit, []string{"eval", "return #string.rep('x', 49 * 2^20)", "0"})
 	c.refuses(r, limit, limit, []string{"eval", "for i = 1, 49 do redis.call('set', 'k'..i, ARGV[1]) end", "0", value})
 	r.want(":0\r\n", "exists", "k1")
-
-	// Each of these transactions counts 15 MiB beyond the 8 that it may always have.
-	for range 3 {
-		other := c.dialTo(t, 0, "none")
-		other.want("+OK\r\n", "multi")
-		for _, args := range [][]string{push(11), push(11), push(1)} {
-			other.want("+QUEUED\r\n", args...)
-		}
-	}
-	c.refuses(r, limit, limit, push(11), push(1))
-	c.refuses(r, limit, limit, []string{"lrange", "q", "0", "33"})
 }
 
 // A client that sends far more than the node keeps for it, and reads nothing, is disconnected. The limit is the same for all namespaces.

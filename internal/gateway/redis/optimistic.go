@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
@@ -77,7 +78,7 @@ func (c *call) optimistically(p *engine.Program, f engine.Footprint) (r engine.R
 		if r, err = c.executeHere(c.ctx, p, rows); rows.readBytes > 0 { // the pages may be later than their owners
 			err = cmp.Or(tx.Validate(ctx), err)
 		}
-		if c.namespaceID() != namespaceID { // the program may have gone by the rule of either
+		if c.namespaceID() != namespaceID && !mutant.On("transaction-outlives-its-rule") { // the program may have gone by the rule of either
 			return errReplaced
 		}
 		return err

@@ -28,6 +28,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
@@ -44,13 +45,21 @@ type Config struct {
 	Reader *clientopt.Reader[client.Value]
 	// Topology returns the topology in use.
 	Topology func() *topology.Topology
+	// Slow reports whether a node is much slower than most. HealthChanged returns a channel that is closed when that has changed, or a node
+	// has died or come back.
+	Slow          func(node uint64) bool
+	HealthChanged func() <-chan struct{}
 	// SharesReads is coordinator.Coordinator.SharesReads.
 	SharesReads func(_ *topology.Namespace, key []byte) bool
+	// Get serves the gets by which a program reads a snapshot.
+	Get func(context.Context, *kvv1.GetRequest) (*kvv1.GetResponse, error)
+	// ReadWhole is coordinator.Coordinator.ReadWhole.
+	ReadWhole func(_ context.Context, _ *topology.Namespace, read func(snapshot uint64) error) error
 	// Run has an Interpreter run a program within a Paxos round: see coordinator.Run.
 	Run func(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) ([]byte, *kvv1.Receipt, error)
 	// Hold makes other writes of some keys wait for a moment: see coordinator.Hold.
 	Hold func(ctx context.Context, namespace string, keys [][]byte, age *hlc.Timestamp) (release func())
-	// AwaitThrottle is coordinator.Coordinator.AwaitThrottle.
+	// AwaitThrottle is admission.Controller.AwaitThrottle.
 	AwaitThrottle func(ctx context.Context, namespace uint32, keys, sizeBytes int) error
 	// Cursors has those of SCAN.
 	Cursors *engine.Cursors
@@ -95,11 +104,10 @@ type Server struct {
 	metrics metrics
 	env     engine.Env
 	// functions is sessionCommands.
-	functions map[string]func(*call) any
-	lastID    atomic.Int64
-	blocked   atomic.Int64 // clients that wait for replicas or keys
-	// reserved is for reserve.
-	reserved   atomic.Int64
+	functions  map[string]func(*call) any
+	lastID     atomic.Int64
+	blocked    atomic.Int64 // clients that wait for replicas or keys
+	sizes      budget.Sizes
 	refusalLog *rate.Limiter
 	waiters    waiting.Queues
 	keyLocks   keyLocks
@@ -143,7 +151,8 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 	defer s.conns.Wait()
 	s.cfg.Roster.Serve(s.describePort)
-	for _, task := range []func(context.Context){s.probe, s.watchMasters, s.watchRoles} {
+	s.conns.Go(func() { s.watchMasters(ctx, work) })
+	for _, task := range []func(context.Context){s.probe, s.watchRoles} {
 		s.conns.Go(func() {
 			for tick := time.Tick(waiting.ProbeInterval); ctx.Err() == nil && work.Err() == nil; {
 				select {

@@ -20,7 +20,7 @@ import (
 )
 
 // Each node answers as a Sentinel would, so that clients in Sentinel mode need no load balancer. Any node could serve as their master. They
-// get the first replica that answers of their namespace's first partition, which is also the node that runs its rounds. The nodes need not
+// get the first replica of their namespace's first partition that answers and is not slow, which is also the node that runs its rounds. The nodes need not
 // agree, and nothing is promoted.
 
 // sentinelTimeout is how long a replica may take to answer before it is passed over.
@@ -38,6 +38,8 @@ func (s *Server) look(ctx context.Context, t *topology.Topology, ns *topology.Na
 	ctx, cancel := context.WithTimeout(ctx, sentinelTimeout)
 	defer cancel()
 	replicas := topology.Convert(t.Proposers(ns, partition.HeadKey(nil)), func(s quorum.Slot) uint64 { return s.Read })
+	slow := slices.DeleteFunc(slices.Clone(replicas), func(node uint64) bool { return !s.cfg.Slow(node) })
+	replicas = append(slices.DeleteFunc(replicas, func(node uint64) bool { return slices.Contains(slow, node) }), slow...)
 	ports, _ := s.cfg.Roster.Ask(ctx, &roster.Request{}, func(node uint64) bool { return slices.Contains(replicas, node) })
 	answered := 0
 	for i, node := range append(replicas, s.cfg.Roster.Self()) {
@@ -52,8 +54,21 @@ func (s *Server) look(ctx context.Context, t *topology.Topology, ns *topology.Na
 	return v
 }
 
-// watchMasters renews the views that clients have asked for, and announces new masters.
-func (s *Server) watchMasters(ctx context.Context) {
+// watchMasters renews the views every second, and as soon as the health of a node changes, until one of the contexts ends.
+func (s *Server) watchMasters(ctx, work context.Context) {
+	for tick := time.Tick(time.Second); ctx.Err() == nil && work.Err() == nil; {
+		healthChanged := s.cfg.HealthChanged()
+		s.renewViews(ctx)
+		select {
+		case <-tick:
+		case <-healthChanged:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// renewViews renews the views that clients have asked for, and announces new masters.
+func (s *Server) renewViews(ctx context.Context) {
 	for id, before := range s.views.Range {
 		t, old := s.cfg.Topology(), before.(sentinelView)
 		ns := t.NamespaceByID(id.(uint32))

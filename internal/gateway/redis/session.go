@@ -62,7 +62,7 @@ func hello(c *call) any {
 			i += 3
 		case option == "setname" && i+1 < len(c.args):
 			if !isName(c.args[i+1]) {
-				return errBadName
+				return badName(c.args[i+1])
 			}
 			name = string(c.args[i+1])
 			i += 2
@@ -86,11 +86,20 @@ func (c *conn) protocol() int64 {
 }
 
 // isName reports whether a name does not break the lines of CLIENT LIST.
+// maxNameBytes bounds the name of a client or its library, which stays in memory as long as the connection.
+const maxNameBytes = 4 << 10
+
 func isName(name []byte) bool {
-	return !slices.ContainsFunc(name, func(b byte) bool { return b < '!' || b > '~' })
+	return len(name) <= maxNameBytes && !slices.ContainsFunc(name, func(b byte) bool { return b < '!' || b > '~' })
 }
 
-const errBadName = engine.Error("ERR Client names cannot contain spaces, newlines or special characters.")
+// badName returns the error for a name that isName has refused.
+func badName(name []byte) engine.Error {
+	if len(name) > maxNameBytes {
+		return engine.Errorf("ERR Client names can have at most %d bytes.", maxNameBytes)
+	}
+	return "ERR Client names cannot contain spaces, newlines or special characters."
+}
 
 func quit(c *call) any {
 	c.done = true

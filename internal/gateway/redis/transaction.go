@@ -3,47 +3,71 @@ package redis
 import (
 	"bytes"
 	"strings"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 )
 
 // queue has the commands between MULTI and EXEC.
 type queue struct {
 	commands [][][]byte
 	keys     map[string]bool
+	// began is the time of MULTI.
+	began time.Time
 	// broken is set once a command was refused. Client libraries send all of them at once, so EXEC is refused, too.
 	broken bool
+	// retriable is that refusal, if the same transaction may succeed later.
+	retriable engine.Error
 }
 
-// A transaction may always have maxQueuedBytes, for its watches and commands together. One for a partition may have more, as far as the
-// node has room. Each word counts wordBytes besides its length.
+// A transaction may have maxQueuedBytes, for its watches and commands together. One for a partition may have more. Each word counts
+// wordBytes besides its length.
 const (
 	maxQueuedBytes = 2 * txn.MaxBytes
 	wordBytes      = 40
 )
 
-// resizeTransaction sets the memory of the watches and queued commands, or reports that it would be too much.
-func (c *conn) resizeTransaction(bytes int) bool {
+// resizeTransaction sets the memory of the watches and queued commands, or returns why it cannot.
+func (c *call) resizeTransaction(bytes int) (refusal engine.Error) {
 	if bytes > max(c.transactionBytes, maxQueuedBytes) && bytes > c.commandBytes()/2 {
-		return false
+		return c.reported(engine.Errorf("ERR the node has no room for a transaction of more than %d MiB: split it, or raise the limit with kvctl config set %s", bytes>>20, topology.KeyMaxCommandBytes))
 	}
-	if !c.transactionReserve.resize(max(bytes-maxQueuedBytes, 0)) {
-		return false
+	if err := c.transactionMemory.ResizeWithin(c.ctx, budget.Expansion*bytes, c.patience()); err != nil {
+		return c.reported(errorReply(err))
 	}
 	c.transactionBytes = bytes
-	return true
+	return ""
 }
 
-// noRoomForTransaction is the reply if resizeTransaction has failed.
-func (c *call) noRoomForTransaction(bytes int) engine.Error {
-	return c.reported(engine.Errorf("ERR the node has no room for a transaction of more than %d MiB: split it, or raise the limit with kvctl config set %s", bytes>>20, topology.KeyMaxCommandBytes))
+// patience returns how long a command may wait for memory. The commands of a transaction share one patience. Otherwise a hundred
+// transactions that cannot all fit would each wait again whenever one of them is refused, for minutes in all.
+func (c *conn) patience() time.Duration {
+	if c.queue == nil {
+		return budget.Patience
+	}
+	return budget.Patience - time.Since(c.queue.began)
+}
+
+// breakTransaction makes EXEC fail, and drops the queued commands at once, since other transactions may be waiting for their memory.
+func (c *conn) breakTransaction(refusal engine.Error) {
+	if c.queue.broken {
+		return
+	}
+	c.queue, c.watches = &queue{broken: true, began: c.queue.began}, nil
+	if strings.HasPrefix(string(refusal), "TRYAGAIN ") {
+		c.queue.retriable = refusal
+	}
+	c.transactionMemory.Shrink(0)
+	c.transactionBytes = 0
 }
 
 // endTransaction forgets the queued commands and the watches.
 func (c *conn) endTransaction() {
-	c.resizeTransaction(0)
+	c.transactionMemory.Shrink(0)
+	c.transactionBytes = 0
 	c.queue, c.watches = nil, nil
 }
 
@@ -51,7 +75,7 @@ func multi(c *call) any {
 	if c.queue != nil {
 		return engine.Error("ERR MULTI calls can not be nested")
 	}
-	c.queue = &queue{keys: map[string]bool{}}
+	c.queue = &queue{keys: map[string]bool{}, began: time.Now()}
 	for w := range c.watches {
 		c.queue.keys[w.key] = true
 	}
@@ -84,8 +108,8 @@ func (c *call) enqueue() any {
 			return c.reported(errTooMuch)
 		}
 	}
-	if !c.resizeTransaction(size) {
-		return c.noRoomForTransaction(size)
+	if refusal := c.resizeTransaction(size); refusal != "" {
+		return refusal
 	}
 	q.commands = append(q.commands, topology.Convert(c.args, bytes.Clone))
 	return queued
@@ -123,6 +147,9 @@ func exec(c *call) any {
 	}
 	defer c.endTransaction() // the memory counts while the commands run
 	c.queue, c.watches = nil, nil
+	if q.retriable != "" {
+		return q.retriable
+	}
 	if q.broken {
 		return engine.Error("EXECABORT Transaction discarded because of previous errors.")
 	}

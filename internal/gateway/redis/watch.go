@@ -38,8 +38,8 @@ func watchKeys(c *call) any {
 	if len(c.watches)+len(keys) > txn.MaxKeys && !c.hasCollections() {
 		return c.reported(errManyWatches)
 	}
-	if !c.resizeTransaction(size) {
-		return c.noRoomForTransaction(size)
+	if refusal := c.resizeTransaction(size); refusal != "" {
+		return refusal
 	}
 	rows, err := c.readWatched(keys)
 	if err != nil {

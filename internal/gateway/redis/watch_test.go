@@ -120,13 +120,9 @@ func TestMemoryOfWatches(t *testing.T) {
 			r.do(name)
 		}
 	}
-	for range 7 { // each counts 3 MiB beyond the 8 that it may always have, so together they need nearly all of the 24
-		r = c.dialTo(t, 0, "none")
-		watch()
-	}
 	r = c.dialTo(t, 0, "none")
-	for chunk := range slices.Chunk(keys[:2100], 700) {
-		r.want("+OK\r\n", command("watch", chunk)...)
+	watch()
+	if held := c.metric(t, "kvasir_request_memory_bytes"); held < 11<<20 {
+		t.Errorf("the budget counts %d bytes for 11 MiB of watches", held)
 	}
-	r.says(topology.KeyMaxCommandBytes, command("watch", keys[2100:2800])...)
 }

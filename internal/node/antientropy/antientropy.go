@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 )
@@ -41,6 +42,8 @@ type Config struct {
 	Cycle time.Duration
 	// BytesPerSecond bounds how much is read for Merkle trees, listed and exchanged. Default 32 MiB.
 	BytesPerSecond int
+	// Pacer is that of the node. Default: one that sees no clients.
+	Pacer *pace.Pacer
 }
 
 const (
@@ -78,6 +81,7 @@ type Repairer struct {
 
 // New returns a repairer. Run does the work.
 func New(cfg Config) *Repairer {
+	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	cfg.Cycle = cmp.Or(cfg.Cycle, time.Minute)
 	cfg.BytesPerSecond = cmp.Or(cfg.BytesPerSecond, 32<<20)
 	r := &Repairer{
@@ -161,7 +165,7 @@ func (r *Repairer) Run(ctx context.Context) error {
 			}
 			before := r.cfg.Store.Trees.TimeSpent()
 			r.repairPlace(ctx, p)
-			yieldToClients(ctx, r.cfg.Store.Operations, r.cfg.Store.Trees.TimeSpent()-before, r.urgent)
+			r.cfg.Pacer.Yield(ctx, pace.Repair, r.cfg.Store.Trees.TimeSpent()-before, r.urgent)
 		}
 		if ended {
 			r.end()

@@ -16,8 +16,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
 
 // Dead records (tombstones and expired values) are removed only under a GC certificate.
@@ -39,8 +41,6 @@ const (
 	certifyTimeout = time.Minute
 	// stepTimeout bounds the answer to one step of it.
 	stepTimeout = 10 * time.Second
-	// collectHaste is how much less a pass yields to clients if it frees space, since it has to keep up with them.
-	collectHaste = 10
 	// collectReadBytes bounds how much the search for dead records reads in a second.
 	collectReadBytes = 32 << 20
 	// A vnode is compacted once compactRecords were removed from it, or records that take compactBytes on disk, and at least a
@@ -66,6 +66,8 @@ type CollectorConfig struct {
 	MayCertify func(context.Context, *topology.Namespace) bool
 	// RemovalsPerSecond bounds the removal. Default 20,000.
 	RemovalsPerSecond int
+	// Pacer is that of the node. Default: one that sees no clients.
+	Pacer *pace.Pacer
 }
 
 // Collector is the garbage collection of dead records. It certifies them as removable for the vnodes that
@@ -106,6 +108,7 @@ type placeState struct {
 
 // NewCollector returns a collector. Run does the work.
 func NewCollector(cfg CollectorConfig) *Collector {
+	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	cfg.RemovalsPerSecond = cmp.Or(cfg.RemovalsPerSecond, 20_000)
 	c := &Collector{
 		cfg: cfg, finder: placeFinder{cfg.Self, cfg.Store, cfg.Peers, cfg.Logger}, passed: time.Now(),
@@ -123,7 +126,13 @@ func NewCollector(cfg CollectorConfig) *Collector {
 // Run certifies and removes dead records, and frees the space of delivered hints, until ctx ends.
 func (c *Collector) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
-	wg.Go(func() { every(ctx, collectTick, c.removeAll) })
+	wg.Go(func() {
+		for ctx.Err() == nil {
+			next := time.After(pace.Interval(collectTick, len(c.cfg.Fence.Topology().Namespaces)))
+			c.removeAll(ctx)
+			chans.Await(ctx, next)
+		}
+	})
 	wg.Go(func() { every(ctx, collectInterval, c.compactHints) })
 	every(ctx, collectTick, c.lead)
 	wg.Wait()
@@ -180,7 +189,7 @@ func (c *Collector) lead(ctx context.Context) {
 		if ctx.Err() != nil || c.cfg.Paused() {
 			return
 		}
-		before, haste := c.cfg.Store.Trees.TimeSpent(), time.Duration(1)
+		before, job := c.cfg.Store.Trees.TimeSpent(), pace.SearchGarbage
 		certified := c.cfg.Store.GC.State(p).Certificate
 		t = c.cfg.Fence.Topology() // a pass over a large store takes long
 		ns := t.NamespaceByID(p.Namespace)
@@ -191,9 +200,9 @@ func (c *Collector) lead(ctx context.Context) {
 			c.attempt(ctx, &certification{c: c, t: t, namespace: ns, vnode: p.Vnode})
 		}
 		if c.cfg.Store.GC.State(p).Certificate > certified {
-			haste = collectHaste
+			job = pace.CollectGarbage
 		}
-		yieldToClients(ctx, c.cfg.Store.Operations, (c.cfg.Store.Trees.TimeSpent()-before)/haste, c.cfg.Store.Disk.Short)
+		c.cfg.Pacer.Yield(ctx, job, c.cfg.Store.Trees.TimeSpent()-before, c.cfg.Store.Disk.Short)
 	}
 }
 

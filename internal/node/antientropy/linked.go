@@ -2,11 +2,11 @@ package antientropy
 
 import (
 	"context"
-	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -25,7 +25,7 @@ func (c *Collector) Certify(ctx context.Context, req *replicav1.CertifyRequest) 
 		if ns == nil || ns.ChangedEpoch != req.GetChangedEpoch() || int(v) >= len(t.Ring) || ctx.Err() != nil || c.cfg.Paused() {
 			break
 		}
-		before, haste := c.cfg.Store.Trees.TimeSpent(), time.Duration(1)
+		before, job := c.cfg.Store.Trees.TimeSpent(), pace.SearchGarbage
 		switch r := (&certification{c: c, t: t, namespace: ns, vnode: v, linked: req}); {
 		case !c.leads(t, ns, v):
 		case req.GetSettle() == 0:
@@ -33,10 +33,10 @@ func (c *Collector) Certify(ctx context.Context, req *replicav1.CertifyRequest) 
 		case c.attempt(ctx, r):
 			resp.SettledVnodes, resp.HasDead = append(resp.SettledVnodes, v), resp.HasDead || r.hasDead
 			if r.hasDead {
-				haste = collectHaste
+				job = pace.CollectGarbage
 			}
 		}
-		yieldToClients(ctx, c.cfg.Store.Operations, (c.cfg.Store.Trees.TimeSpent()-before)/haste, c.cfg.Store.Disk.Short)
+		c.cfg.Pacer.Yield(ctx, job, c.cfg.Store.Trees.TimeSpent()-before, c.cfg.Store.Disk.Short)
 	}
 	return resp
 }

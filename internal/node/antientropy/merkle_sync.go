@@ -11,7 +11,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
-	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
@@ -53,23 +52,17 @@ type comparison struct {
 	needsPaxos bool
 }
 
-// needsPaxos reports whether two nodes are replicas of a conditional namespace that vote by themselves. There, a record may
-// have been accepted by one replica and never be decided. Only the two nodes of a slot that moves may copy whatever one of
-// them has, since they vote as one, and only unless Topology.OnlyAcceptsDecide.
-func needsPaxos(t *topology.Topology, p storage.Place, a, b uint64) bool {
+// needsPaxos reports whether a place belongs to a conditional namespace. There, a record may have been accepted by one replica and never
+// be decided.
+func needsPaxos(t *topology.Topology, p storage.Place) bool {
 	ns := t.NamespaceByID(p.Namespace)
-	if ns == nil || !ns.Conditional || mutant.On("undecided-copied") {
-		return false
-	}
-	return t.OnlyAcceptsDecide(ns) || !slices.ContainsFunc(t.Slots(p.Vnode, ns.Wide()), func(s quorum.Slot) bool {
-		return s.Write == [2]uint64{a, b} || s.Write == [2]uint64{b, a}
-	})
+	return ns != nil && ns.Conditional && !mutant.On("undecided-copied")
 }
 
 // Sync compares this node's copy of a place with a peer's by their Merkle trees, and exchanges what differs. When it returns, both
 // copies have the join of all records that either had when it began, on disk. Errors are those of the replicas.
 func (r *Repairer) Sync(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) (Outcome, error) {
-	c := comparison{r: r, topology: t, place: place, peer: peer, readAt: r.cfg.Clock(), needsPaxos: needsPaxos(t, place, r.cfg.Self, peer)}
+	c := comparison{r: r, topology: t, place: place, peer: peer, readAt: r.cfg.Clock(), needsPaxos: needsPaxos(t, place)}
 	spans, err := c.descendMerkleTrees(ctx)
 	if err != nil {
 		return c.out, err

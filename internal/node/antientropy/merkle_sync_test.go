@@ -598,8 +598,8 @@ func handle(r *replica.Replica, call *replicav1.Call, reply func(*replicav1.Repl
 	}
 }
 
-// In a conditional namespace, the greater record may be one that was never decided. So a majority has the last word, except
-// between the two nodes of a slot that moves.
+// In a conditional namespace, the greater record may be one that was never decided. So a majority has the last word, also
+// between the two nodes of a slot that moves: a copy would lack what a snapshot and the feed need to know of its round.
 func TestConditionalRecordsAreNotCopied(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		moving := stable(1, 2, 3)
@@ -623,7 +623,7 @@ func TestConditionalRecordsAreNotCopied(t *testing.T) {
 		}
 		g.settled = nil
 		g.sync(4)
-		if got := g.members[3].records()["k"]; got != string(record.Encode(accepted(2, "greater"))) || g.settled != nil {
+		if got := g.members[3].records()["k"]; got != "" || !slices.Equal(slices.Compact(g.settled), []string{"k on [1 4]"}) {
 			t.Errorf("the new node of the slot has %q, and %q were settled", got, g.settled)
 		}
 	})

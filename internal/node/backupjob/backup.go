@@ -34,7 +34,6 @@ type Config struct {
 	Refresh                func(ctx context.Context, epoch uint64, first ...string) error // waits for the topology of an epoch
 	OpenTarget             func(name string) (backup.Target, error)
 	Connect                func(context.Context, ...client.Option) (*client.Client, error) // returns a new client of the cluster
-	Leader                 adminv1.ControlServiceClient
 	Logger                 *slog.Logger
 }
 
@@ -230,7 +229,7 @@ func (s *Service) open(ctx context.Context, epoch uint64, known bool) (*schedule
 func (cfg *Config) source(c *client.Client, t *topology.Topology) *backup.Cluster {
 	return &backup.Cluster{
 		Client: c, Topology: t, Latest: func(context.Context) (*topology.Topology, error) { return cfg.Fence.Topology(), nil },
-		Leader: cfg.Leader, Rate: cfg.BytesPerSecond, Say: func(text string) { cfg.Logger.Warn("backup: " + text) },
+		Rate: cfg.BytesPerSecond, Say: func(text string) { cfg.Logger.Warn("backup: " + text) },
 	}
 }
 

@@ -60,7 +60,7 @@ func TestDeadlinesThatCannotBeMet(t *testing.T) {
 	run(t, 3, nil, func(t *testing.T, c *cluster) {
 		n := c.nodes[0]
 		for range 40 {
-			n.coord.Waited(time.Now(), 100*time.Millisecond)
+			n.coord.Admission.Waited(time.Now(), 100*time.Millisecond)
 			time.Sleep(5 * time.Millisecond)
 		}
 		put := func(left time.Duration) error {
@@ -104,7 +104,7 @@ func TestOverloadedNodeServesFewer(t *testing.T) {
 			for i := range 200 {
 				wg.Go(func() {
 					for range 30 {
-						n.coord.Waited(time.Now(), wait)
+						n.coord.Admission.Waited(time.Now(), wait)
 						_, err := n.coord.Put(context.Background(), &kvv1.PutRequest{Key: fmt.Append(nil, i)})
 						if err == nil {
 							continue

@@ -12,24 +12,56 @@ import (
 )
 
 // tick returns a new timestamp.
-func tick(r *run) (ts hlc.Timestamp, err error) {
-	clock := r.c.cfg.Clock
-	if clock.Covers(hlc.At(clock.Now() + 1)) {
-		return clock.Tick()
+func tick(r *run) (hlc.Timestamp, error) {
+	if err := awaitReservation(r); err != nil {
+		return 0, err
 	}
-	err = r.awaitOwnDisk(func(context.Context) (err error) {
-		ts, err = clock.Tick()
-		return err
-	})
-	return ts, err
+	return r.c.cfg.Clock.Tick()
 }
 
 // advanceClock moves the clock to a timestamp that was seen.
 func advanceClock(r *run, ts hlc.Timestamp) error {
-	if r.c.cfg.Clock.Covers(ts) {
-		return r.c.cfg.Clock.ObserveTimestamp(ts)
+	clock := r.c.cfg.Clock
+	if !clock.Covers(ts) {
+		clock.Advance(ts)
+		if err := awaitReservation(r); err != nil {
+			return err
+		}
 	}
-	return r.awaitOwnDisk(func(context.Context) error { return r.c.cfg.Clock.ObserveTimestamp(ts) })
+	return clock.ObserveTimestamp(ts)
+}
+
+const (
+	// ownDiskPatience is how long a request waits for the disk of a node that is slower than the others, and ownDiskPoll how often it
+	// checks whether the node is.
+	ownDiskPatience = 500 * time.Millisecond
+	ownDiskPoll     = 100 * time.Millisecond
+)
+
+// awaitReservation returns when the clock has reserved the present time. That is the only thing for which a coordinator needs its own
+// disk. If the disk has just become slow or hangs, the request is refused, so that its client or its sender asks another node.
+func awaitReservation(r *run) error {
+	cfg := &r.c.cfg
+	isReserved := func() bool { return cfg.Clock.Covers(hlc.At(cfg.Clock.Now() + 1)) }
+	if isReserved() {
+		return nil
+	}
+	return r.awaitOwnDisk(func(ctx context.Context) error {
+		began := time.Now()
+		for renewed := cfg.Clock.Renew(); !isReserved(); renewed = cfg.Clock.Renew() {
+			waited := time.Since(began)
+			if ctx.Err() != nil || (waited >= ownDiskPatience && cfg.Slow(cfg.Self)) {
+				return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the disk of node %s is slow: the request has waited %s for it",
+					cfg.Fence.Topology().NodeName(cfg.Self), waited.Round(time.Millisecond))
+			}
+			select {
+			case <-renewed:
+			case <-ctx.Done():
+			case <-time.After(ownDiskPoll):
+			}
+		}
+		return nil
+	})
 }
 
 // observeTimestamp moves the clock past a version that a client is about to see, so that what this node writes

@@ -4,8 +4,8 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"math"
 	"math/rand/v2"
 	"sync"
@@ -18,11 +18,15 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/snapshot"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/node/usage"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
@@ -38,6 +42,10 @@ type Config struct {
 	Peers replica.Peers
 	// Full returns the nodes that are known to have no disk space for new values, nil if there are none.
 	Full func() map[uint64]bool
+	// Slow reports whether the disk or the network of a node is much slower than those of most nodes. Default: never.
+	Slow func(node uint64) bool
+	// SlowSyncs returns a bound on how long the syncs of a node take while they are slow, and otherwise 0. Default: always 0.
+	SlowSyncs func(node uint64) time.Duration
 	// Refresh fetches a topology of at least this epoch from a peer, or from any node if peer is 0.
 	Refresh func(ctx context.Context, epoch, peer uint64) error
 	// Evict asks the orchestrators to evict a copy that writes wait for. It does not block,
@@ -55,10 +63,14 @@ type Config struct {
 	PartitionFull func(p storage.Place, partition []byte) bool
 	// Interpret runs the programs of Run, also those that other nodes pass on. May be nil.
 	Interpret func(ctx context.Context, namespace string, program []byte, tx *Tx) (_ caspaxos.Verdict, reply []byte)
-	// Window, Usage and SlowLog are shared with other parts of the node. Default: ones of the coordinator's own.
+	// Budget, Pacer, Window, Usage and SlowLog are shared with other parts of the node. Default: ones of the coordinator's own.
+	Budget  *budget.Budget
+	Pacer   *pace.Pacer
 	Window  *fairshare.Window
 	Usage   *usage.Ledger
 	SlowLog *slowlog.Log
+	// Snapshots may be nil if no request asks for one.
+	Snapshots *snapshot.Taker
 	// Observer may be nil.
 	Observer Observer
 	// Size returns that of a namespace with a size limit, in the whole cluster. Only such namespaces need it.
@@ -80,19 +92,17 @@ const (
 	writeTimeout = 5 * time.Second
 	// slowRead is how long a read waits before it asks another replica regardless of the hedging budget.
 	slowRead = 250 * time.Millisecond
-	// maxInFlightBytes bounds the writes and repairs under way, maxRequests the requests served at once, maxScans the scans among
-	// them. Under load fewer requests are served.
+	// maxInFlightBytes bounds the writes and repairs under way, and maxScans the scans that are served at once.
 	maxInFlightBytes = 256 << 20
-	maxRequests      = 16384
 	maxScans         = 32
 )
 
 // Coordinator serves requests. It is safe for concurrent use.
 type Coordinator struct {
-	gate                              gate
+	// Admission lets its requests in.
+	Admission *admission.Controller
+
 	cfg                               Config
-	load                              *limiter
-	commits                           *limiter
 	scans, partitionScans, largePages *semaphore.Weighted
 	// writing is how many bytes of writes and repairs are under way.
 	writing atomic.Int64
@@ -109,12 +119,11 @@ type Coordinator struct {
 	backlog            backlog
 	resolved           resolvedTxns
 	resolveBatcher     resolveBatcher
+	confirmations      confirmations
 	rounds             *roundMetrics
 	hot, hotPartitions hotKeys
 	vnodeLoads         vnodeLoads
 	traces             traces
-	// limited counts the requests in awaitLimits and awaitThrottle.
-	limited atomic.Int64
 	// large lets one large program run at a time. Namespaces take turns.
 	large   *fairqueue.Queue[uint32]
 	stats   *Stats
@@ -129,10 +138,14 @@ func New(cfg Config) *Coordinator {
 		cfg.Window, cfg.Usage = fairshare.New(nil, cfg.Metrics), usage.New(cfg.Fence.Topology, cfg.Metrics)
 		cfg.SlowLog = slowlog.New(cfg.Usage.NoteSlow)
 	}
+	if cfg.Slow == nil {
+		cfg.Slow = func(uint64) bool { return false }
+	}
+	if cfg.SlowSyncs == nil {
+		cfg.SlowSyncs = func(uint64) time.Duration { return 0 }
+	}
 	c := &Coordinator{
 		cfg:            cfg,
-		load:           newLimiter(processorTarget, maxRequests),
-		commits:        newLimiter(commitTarget, maxRequests),
 		scans:          semaphore.NewWeighted(maxScans),
 		partitionScans: semaphore.NewWeighted(maxScans),
 		largePages:     semaphore.NewWeighted(maxLargePages),
@@ -155,7 +168,12 @@ func New(cfg Config) *Coordinator {
 	}, c.hot.hottest), prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "kvasir", Subsystem: "partition", Name: "busiest_keys_per_second", Help: "Keys a second that this node is asked for in its busiest partition.",
 	}, c.busiestPartition))
-	c.describeLimits(cfg.Metrics)
+	c.Admission = admission.New(admission.Config{
+		Topology: cfg.Fence.Topology, OnAdvance: cfg.Fence.OnAdvance, Refuse: cfg.Refuse, Stalled: cfg.Stalled, Size: cfg.Size,
+		Refused: func(requests int) { c.metrics.refused.Add(float64(requests)) }, MaxQueuedBytes: int(c.inFlightLimit()),
+		Budget: cmp.Or(cfg.Budget, admission.NewBudget(cfg.MemoryBytes)), Pacer: cmp.Or(cfg.Pacer, new(pace.Pacer)),
+		Window: cfg.Window, Usage: cfg.Usage, SlowLog: cfg.SlowLog, Metrics: cfg.Metrics,
+	})
 	return c
 }
 
@@ -164,26 +182,13 @@ func New(cfg Config) *Coordinator {
 // REQUIRES: no request is being served, and none follows.
 func (c *Coordinator) Close() {
 	c.background.Wait()
+	c.sendConfirmations()
 	c.coroutines.close()
 }
 
 // Stats returns the rates and latencies of requests. Deletes and batches count as puts.
 func (c *Coordinator) Stats() (gets, puts, scans Snapshot) {
-	return c.stats.snapshot(opGet), c.stats.snapshot(opPut), c.stats.snapshot(opScan)
-}
-
-// Drain waits until no request is being served, or ctx ends.
-func (c *Coordinator) Drain(ctx context.Context) error {
-	ticker := time.NewTicker(5 * time.Millisecond)
-	defer ticker.Stop()
-	for c.limited.Load() > 0 || c.load.busy.Load() > 0 {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return fmt.Errorf("%d requests are still being served: %w", c.load.busy.Load(), ctx.Err())
-		}
-	}
-	return nil
+	return c.stats.snapshot(admission.Get), c.stats.snapshot(admission.Put), c.stats.snapshot(admission.Scan)
 }
 
 func (c *Coordinator) chance(p float64) bool { return p > 0 && rand.Float64() < p }
@@ -214,7 +219,7 @@ type InFlight struct {
 // InFlight returns what is being served now.
 func (c *Coordinator) InFlight() InFlight {
 	return InFlight{
-		Requests: c.load.busy.Load(), MaxRequests: maxRequests, Limit: c.load.limit.Load(),
+		Requests: c.Admission.Busy(), MaxRequests: admission.MaxRequests, Limit: c.Admission.Limit(),
 		WriteBytes: c.writing.Load(), MaxWriteBytes: c.inFlightLimit(),
 	}
 }

@@ -45,10 +45,10 @@ func TestANodeIsNotQuietDuringAWrite(t *testing.T) {
 			ended <- err
 		}()
 		time.Sleep(100 * time.Millisecond)
-		if n.coord.Quiet("default") || !n.coord.Quiet("other") {
+		if n.coord.Admission.Quiet("default") || !n.coord.Admission.Quiet("other") {
 			t.Error("during a write, only the other namespaces should be quiet")
 		}
-		if err := <-ended; err != nil || !n.coord.Quiet("default") {
+		if err := <-ended; err != nil || !n.coord.Admission.Quiet("default") {
 			t.Errorf("after the write: %v", err)
 		}
 	})

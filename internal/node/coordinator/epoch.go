@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -77,7 +78,7 @@ func (c *Coordinator) namespaceRetry(r *run, name string) (*topology.Topology, *
 func (c *Coordinator) conditionalNamespace(r *run, name string, pinned uint32) (*topology.Topology, *topology.Namespace, error) {
 	t, ns, err := c.namespaceRetry(r, name)
 	if err == nil && pinned != 0 && pinned != ns.ID && !mutant.On("transaction-outlives-its-rule") {
-		err = errReplaced
+		err = admission.ErrReplaced
 	}
 	if err == nil && !ns.Conditional {
 		err = kverror.AsError(t.ErrNotConditional(ns.Name))

@@ -1,12 +1,26 @@
 package coordinator
 
 import (
+	"context"
+
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 )
 
-// Crowd has the node count some more requests as being served.
-func (c *Coordinator) Crowd(requests int64) { c.load.busy.Add(requests) }
+// Crowd has the node count some more requests as being served, until leave is called.
+func (c *Coordinator) Crowd(requests int) (leave func()) {
+	crowd := make([]admitted, requests)
+	for i := range crowd {
+		if err := crowd[i].enter(c.ownGoroutine(context.Background())); err != nil {
+			panic(err)
+		}
+	}
+	return func() {
+		for i := range crowd {
+			crowd[i].leave()
+		}
+	}
+}
 
 // FillWindow has the namespace of a name use up the window beside another one, until leave is called.
 func (c *Coordinator) FillWindow(name string) (leave func()) {

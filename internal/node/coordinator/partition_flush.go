@@ -188,7 +188,7 @@ func (h *partitionRegister) whileIdle() (prune *keyChange) {
 			return nil
 		case h.unflushedBytes() == 0 || h.rewrite:
 			h.prunes++
-			return r.emptyChange(time.Second)
+			return r.emptyChange(time.Second + r.c.diskAllowance(r.c.cfg.Self))
 		case h.failure != nil:
 			return nil
 		default:

@@ -19,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
@@ -170,7 +171,7 @@ func (c *Coordinator) newRowStore(ctx context.Context, ns *topology.Namespace, h
 
 // persist repeats an attempt after failures, for the time of a request.
 func (s *rowStore) persist(attempt func(*run) error) error {
-	for r, began := s.rows.run, time.Now(); ; r.sleep(patience / 10) {
+	for r, began := s.rows.run, time.Now(); ; r.sleep(admission.Patience / 10) {
 		r.deadline = time.Now().Add(requestTimeout)
 		if err := retryOnStaleEpoch(r, func() error { return attempt(r) }); err == nil || r.ctx.Err() != nil || time.Since(began) > requestTimeout {
 			return err

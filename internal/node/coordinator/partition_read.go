@@ -293,7 +293,8 @@ func (c *Coordinator) resolvePage(r *run, ns *topology.Namespace, page *partitio
 	statuses, errs := make([]txn.Status, len(locked)), make([]error, len(locked))
 	r.each(len(locked), func(r *run, i int) {
 		key, lock := page.Rows[locked[i]].Key, page.records[locked[i]].Lock()
-		if statuses[i], errs[i] = txn.CheckStatus(key, lock, c.readVotes(r, ns, lock.Transaction)); c.since(lock.Version.Time) > lockTTL {
+		statuses[i], errs[i] = txn.CheckStatus(key, lock, c.readVotes(r, ns, lock.Transaction))
+		if c.isOverdue(lock) {
 			c.cleanupAsync(ns, key)
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"sync"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 )
 
 const (
@@ -33,9 +34,9 @@ func (b *backlog) enter(k namespacedKey, c *keyChange, limit int64) error {
 	defer b.mu.Unlock()
 	switch has := b.bytes[k]; {
 	case has >= maxBacklogBytes:
-		return overloaded(maxBacklogBytes, "%d MiB of writes wait for this key or partition, the most that it accepts", has>>20)
+		return admission.Overloaded(maxBacklogBytes, "%d MiB of writes wait for this key or partition, the most that it accepts", has>>20)
 	case b.allBytes >= limit && has+size > leastBacklogBytes:
-		return overloaded(limit, "%d MiB of conditional writes wait, the most that it accepts", b.allBytes>>20)
+		return admission.Overloaded(limit, "%d MiB of conditional writes wait, the most that it accepts", b.allBytes>>20)
 	}
 	b.bytes[k], b.allBytes = b.bytes[k]+size, b.allBytes+size
 	c.answer = func(d decision, err error) {

@@ -90,9 +90,9 @@ func TestACrowdedNodeDoesNotChainAKeyAfterAPause(t *testing.T) {
 		write(0, 1, "the first write")
 		write(0, 1, "the second one")
 		write(time.Second, 0, "a write after a second")
-		n.coord.Crowd(64)
+		leave := n.coord.Crowd(64)
 		write(0, 0, "a write at once, in a crowd")
-		n.coord.Crowd(-64)
+		leave()
 		write(20*time.Millisecond, 1, "a write after a pause, between two bursts")
 	})
 }

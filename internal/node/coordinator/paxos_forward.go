@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -69,15 +71,19 @@ func (c *Coordinator) Proposes(ns *topology.Namespace, key []byte) bool {
 	return c.proposerOf(ns, key, nil) == c.cfg.Self
 }
 
-// proposerOf returns the first live replica of a key that has not failed, or else this node.
+// proposerOf returns the first live replica of a key that has not failed, or else this node. Slow replicas come after the others.
 func (c *Coordinator) proposerOf(ns *topology.Namespace, key []byte, failed []uint64) uint64 {
-	t := c.cfg.Fence.Topology()
-	for _, s := range t.Proposers(ns, key) {
-		if s.Read != 0 && c.cfg.Peers.Alive(s.Read) && !slices.Contains(failed, s.Read) {
+	firstSlow := uint64(0)
+	for _, s := range c.cfg.Fence.Topology().Proposers(ns, key) {
+		if s.Read == 0 || !c.cfg.Peers.Alive(s.Read) || slices.Contains(failed, s.Read) {
+			continue
+		}
+		if !c.cfg.Slow(s.Read) {
 			return s.Read
 		}
+		firstSlow = cmp.Or(firstSlow, s.Read)
 	}
-	return c.cfg.Self
+	return cmp.Or(firstSlow, c.cfg.Self)
 }
 
 // answerTime is how much earlier than the sender a proposer gives up, so that the sender learns why.
@@ -175,7 +181,7 @@ func (c *Coordinator) Propose(epoch uint64, op *replicav1.Propose, done func(*re
 
 // catchUpWithSender brings this node up to the epoch and the clock of a node that passes a change on, and returns the namespace.
 func (c *Coordinator) catchUpWithSender(r *run, epoch uint64, op *replicav1.Propose) (*topology.Namespace, error) {
-	if err := c.catchUpWithClient(r, opPut, &kvv1.PutRequest{Epoch: epoch, Token: op.GetNow()}); err != nil {
+	if err := c.catchUpWithClient(r, admission.Put, &kvv1.PutRequest{Epoch: epoch, Token: op.GetNow()}); err != nil {
 		return nil, err
 	}
 	ns := c.cfg.Fence.Topology().NamespaceByID(op.GetNamespace())

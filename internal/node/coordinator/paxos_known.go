@@ -127,7 +127,7 @@ func (all *knownRegisters) remove(k *knownRegister) {
 // partition, which write nothing at present, and serves other requests. All reads that wait then share one check of the head. Between regions,
 // it would take too long to wait for the check that is under way.
 func (c *Coordinator) SharesReads(ns *topology.Namespace, key []byte) bool {
-	if c.load.busy.Load() == 0 || !ns.Layout.IsZero() {
+	if c.Admission.Busy() == 0 || !ns.Layout.IsZero() {
 		return false
 	}
 	head := ns.RegisterOf(key)

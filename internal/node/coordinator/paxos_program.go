@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -73,29 +74,32 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 // REQUIRES: the namespace is conditional.
 func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
 	if commands > 0 && !readOnly && ns.Feed.On() {
-		if err := c.AwaitThrottle(ctx, ns.ID, max(commands, len(keys)), len(program)); err != nil {
+		if err := c.Admission.AwaitThrottle(ctx, ns.ID, max(commands, len(keys)), len(program)); err != nil {
 			return nil, nil, err
 		}
 	}
 	r := c.ownGoroutine(ctx)
-	a := &admission{demand: demand{op: opPut, verb: "commands", bytes: len(program), adds: !readOnly, throttled: true}, run: r, ctx: ctx, began: time.Now()}
-	if r.extend(); readOnly {
-		a.op = opGet
+	r.extend()
+	a := new(admitting(admission.Demand{
+		Kind: admission.Put, Namespace: ns.Name, NamespaceID: ns.ID, Verb: "commands", Bytes: len(program), Arrived: time.Now(),
+		Adds: !readOnly, Throttled: true, Patient: true,
+	}))
+	if readOnly {
+		a.Kind = admission.Get
 	}
 	if commands > 0 {
-		a.keys = max(commands, len(keys))
+		a.Keys = max(commands, len(keys))
 	}
 	if len(keys) > 0 {
-		a.key = keys[0]
+		a.Key = keys[0]
 	}
-	if err := a.beginPatiently(ns); err != nil {
-		a.leaveGate()
-		a.charge(time.Now(), time.Since(a.began), err)
+	if err := a.enter(r); err != nil {
 		return nil, nil, err
 	}
 	var d decision
 	defer func() {
-		if a.replyBytes = len(reply); err == nil && d.Verdict == caspaxos.Aborted {
+		a.ReplyBytes = len(reply)
+		if err == nil && d.Verdict == caspaxos.Aborted {
 			a.end(errAborted)
 		} else {
 			a.end(err)
@@ -122,7 +126,7 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	if d, err = c.awaitPatiently(r, ns, register, change); err == nil {
 		err = c.refusal(d, ns, "write")
 	} else if now := c.cfg.Fence.Topology().Namespace(ns.Name); !change.Sent && now != nil && now.ID != ns.ID {
-		err = errReplaced
+		err = admission.ErrReplaced
 	}
 	c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
 	if err == nil && isAttachment(d.Reply) {
@@ -139,40 +143,8 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	return d.Reply, d.receipt, nil
 }
 
-// errReplaced is the error of a program or transaction that has not run, because another namespace has taken the name. Its caller can run it there.
-var errReplaced = kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "another namespace has taken the name a moment ago: nothing was done, try again")
-
 // errAborted is how the metrics count a program that was ended without an effect. Its client learns why from the reply.
 var errAborted = kverror.Errorf(codes.Aborted, "ABORTED", "the program was aborted")
-
-// beginPatiently is begin for a program.
-func (a *admission) beginPatiently(ns *topology.Namespace) error {
-	r, c := a.run, a.run.c
-	now, err := a.passGate(ns.Name, time.Time{})
-	if err == nil && now != nil && now.ID != ns.ID {
-		err = errReplaced
-	}
-	if err == nil {
-		err = a.awaitLimits(ns, time.Time{})
-	}
-	if err != nil {
-		return err
-	}
-	for first := time.Now(); ; {
-		err := c.admit(a, time.Now())
-		if err == nil {
-			a.awaitShare(time.Time{})
-			return nil
-		}
-		c.metrics.refused.Inc()
-		if r.spend(slowlog.Processor, func() { r.sleep(rand.N(patience / 10)) }); time.Since(first) > patience || r.err() != nil {
-			return err
-		}
-	}
-}
-
-// patience is how long a program is repeated after refusals, as the client library would repeat it.
-const patience = time.Second
 
 const (
 	// outcomeTimeout is how long a node tries to learn the outcome of a program. A pop whose outcome stays unknown may lose its job.
@@ -200,7 +172,9 @@ func (c *Coordinator) awaitPatiently(r *run, ns *topology.Namespace, key []byte,
 			r.extend()
 			pause, began, deadline = 10*time.Millisecond, time.Now(), r.deadline
 		}
-		if r.deadline = deadline; !transient(err) && reasonOf(err) != kverror.ReasonOverloaded || !change.Sent && time.Since(began) > patience {
+		r.deadline = deadline
+		final := !transient(err) && reasonOf(err) != kverror.ReasonOverloaded
+		if final || (!change.Sent && time.Since(began) > admission.Patience) {
 			return d, err
 		}
 		if r.sleep(pause); r.err() != nil {

@@ -89,7 +89,9 @@ func (r *proposer) serve(*run) {
 			if err := retryOnStaleEpoch(&r.run, r.round); err != nil && !r.register.recovers(err) {
 				r.handleFailure(err)
 			}
-			if r.register.afterRound(); len(r.changes) > 0 {
+			r.register.afterRound()
+			r.shedLate()
+			if len(r.changes) > 0 {
 				r.changes = append(r.changes, r.c.queues.take(r.at, r.changes)...)
 				r.rotate()
 			}
@@ -183,6 +185,10 @@ func (r *proposer) handleFailure(err error) {
 			err = jerr
 			break
 		}
+		if r.losesAsSlowNode() {
+			err = kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "this node is slow, and another one now runs the rounds of the partition")
+			break
+		}
 		if r.refused%maxRefused == 0 {
 			r.failIf(func(c *keyChange) bool { return !c.Sent }, errContended(r.refused))
 		}
@@ -216,6 +222,8 @@ const (
 	// minBackoff is the longest pause after a first refusal, at least. Where replicas are far away, it is as long as a
 	// round takes.
 	minBackoff = 500 * time.Microsecond
+	// maxBackoff leaves a request time for another round where rounds take seconds.
+	maxBackoff = 2 * time.Second
 	// contentionRounds is for how many rounds a node lets others have their turn after it met one. They have to get it
 	// before their requests are forgotten (caspaxos.MaxRequests).
 	contentionRounds = 8
@@ -236,7 +244,7 @@ func (r *proposer) backoff(shift int) {
 	if !r.began.IsZero() {
 		round = max(round, time.Since(r.began))
 	}
-	r.sleep(rand.N(round << shift))
+	r.sleep(rand.N(min(round<<shift, maxBackoff)))
 }
 
 // round makes one round, and answers the changes that have an outcome then. Its outcomes are in the order of the changes, so

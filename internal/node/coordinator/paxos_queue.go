@@ -62,6 +62,13 @@ func (l *keyQueues) empty(k namespacedKey, r *run) bool {
 	return true
 }
 
+// length returns how many changes wait for a key.
+func (l *keyQueues) length(k namespacedKey) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.waiting[k])
+}
+
 // anyWrites reports whether a change that waits for a key may write.
 func (l *keyQueues) anyWrites(k namespacedKey) bool {
 	l.mu.Lock()

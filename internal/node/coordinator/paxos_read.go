@@ -45,7 +45,7 @@ func (c *Coordinator) readDecided(r *run, namespace string, key []byte, now hlc.
 			return p, d, nil
 		}
 		if tries < 2 { // most writes have ended by then
-			r.sleep(max(c.commits.wait(time.Now()), time.Millisecond) << tries)
+			r.sleep(max(c.Admission.CommitWait(time.Now()), time.Millisecond) << tries)
 			continue
 		}
 		c.rounds.settled.WithLabelValues("get").Inc()
@@ -138,30 +138,31 @@ func (c *Coordinator) Settle(ctx context.Context, namespace uint32, keys [][]byt
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			return c.settleOn(ctx, namespace, key, greatest[i], nodes)
+			_, err := c.settleOn(ctx, namespace, key, greatest[i], nodes)
+			return err
 		})
 	}
 	return settling.Wait()
 }
 
-func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte, greatest record.Version, nodes []uint64) error {
+func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte, greatest record.Version, nodes []uint64) (decision, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	t := c.cfg.Fence.Topology()
 	ns := t.NamespaceByID(namespace)
 	if ns == nil {
-		return kverror.Errorf(codes.NotFound, "NAMESPACE_NOT_FOUND", "the namespace was dropped")
+		return decision{}, kverror.Errorf(codes.NotFound, "NAMESPACE_NOT_FOUND", "the namespace was dropped")
 	}
 	r := c.ownGoroutine(ctx)
 	p, err := c.newPreparePhase(r, t, ns, key, record.Version{}, hlc.At(c.cfg.Clock.Now()), nil)
 	if err != nil {
-		return err
+		return decision{}, err
 	}
 	if err := p.collectAll(); err != nil {
 		if stale, ok := err.(*staleError); ok {
-			return stale.error
+			return decision{}, stale.error
 		}
-		return err
+		return decision{}, err
 	}
 	f, ok := p.Agreed()
 	if t.FilledByJoins(ns) && !mutant.On("round-among-joins") { // its greatest record needs no decision
@@ -171,17 +172,17 @@ func (c *Coordinator) settleOn(ctx context.Context, namespace uint32, key []byte
 	if !ok || greatest.Compare(f.Record.Version) > 0 || record.CompareHeaders(p.Found().Record, f.Record) > 0 {
 		c.rounds.settled.WithLabelValues("repair").Inc()
 		if d, err = c.settle(r, t, ns, key, greatest, nil); err != nil {
-			return err
+			return decision{}, err
 		}
 	}
 	lacking := slices.DeleteFunc(slices.Clone(nodes), func(n uint64) bool { return slices.Contains(d.holders, n) })
 	if len(lacking) == 0 || d.record.Kind == 0 {
-		return nil
+		return d, nil
 	}
 	w, err := p.newRepair(d, lacking, quorum.Goals{})
 	if err != nil {
-		return err
+		return decision{}, err
 	}
 	w.send()
-	return w.waitAll()
+	return d, w.waitAll()
 }

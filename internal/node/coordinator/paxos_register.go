@@ -98,7 +98,7 @@ func (o keyRound) isCrowded() bool {
 	if c.since(hlc.Timestamp(c.crowdedAt.Load())) < crowdedTime/2 { // all processors share the word, so it is seldom written
 		return true
 	}
-	if c.load.busy.Load() > crowdedRequests {
+	if c.Admission.Busy() > crowdedRequests {
 		c.crowdedAt.Store(uint64(o.ballot().Time))
 	}
 	return c.since(hlc.Timestamp(c.crowdedAt.Load())) < crowdedTime

@@ -40,6 +40,8 @@ type paxosRound struct {
 	encoded []byte
 	// stands is set if the round has found the record of the proposer's last one.
 	stands bool
+	// atCopies is set once the copies for reports have the record.
+	atCopies bool
 }
 
 // errLateBallot ends a round whose node has paused before it chose the ballot. The next round begins without the changes that are late.
@@ -92,6 +94,7 @@ func (o *paxosRound) execute() error {
 	if err := own.learn(); err != nil {
 		return err
 	}
+	o.confirmDecision()
 	o.chargeChanges()
 	o.answer(own)
 	return nil
@@ -224,7 +227,7 @@ func (o *paxosRound) sendAccept(rows ...*replicav1.Entry) error {
 	o.write, err = o.c.newWrite(writeJob{
 		topology: p.topology, namespace: p.namespace, vnode: p.vnode, goals: goals, trace: p.trace, hints: p.namespace.Hints, run: p.run,
 		entries: append(rows, &replicav1.Entry{Key: p.key, Record: encoded}),
-		source:  replicav1.Source_SOURCE_FIRST_HAND, note: o.note, reclaims: o.reclaims,
+		source:  replicav1.Source_SOURCE_FIRST_HAND, note: o.note, reclaims: o.reclaims, parent: o.found.Record.Version,
 	})
 	if err != nil {
 		return err
@@ -275,7 +278,9 @@ func (o *paxosRound) sendToLearners() error {
 	}
 	w.copies = copies
 	w.send()
-	return w.wait()
+	err = w.wait()
+	o.atCopies = err == nil
+	return err
 }
 
 // answer replies to the clients. Requests of which nothing is known stay, and get another round, if no other node can have

@@ -74,7 +74,7 @@ type conditionalRequest struct {
 	conditionalMessage
 	of        mutation
 	limits    Limits
-	admission admission
+	admission admitted
 	admitted  bool
 	trace     *trace
 	// change is what waits for a round, unless err says why none is needed.
@@ -85,7 +85,7 @@ type conditionalRequest struct {
 }
 
 func (q *conditionalRequest) serve(r *run) {
-	q.admission.demand = writeOf(q.of.name, q.GetKey(), q.of.value)
+	q.admission.Demand = writeOf(q.of.name, q.GetKey(), q.of.value)
 	if q.err = q.admission.begin(r, q, q.limits); q.err == nil {
 		q.admitted, q.err = true, q.prepare(r)
 	}
@@ -116,7 +116,7 @@ func (q *conditionalRequest) prepare(r *run) error {
 	}
 	q.change.trace, q.change.answer = q.trace, q.answer
 	q.change.limit(q.limits.Deadline, q.limits.StartBy)
-	q.admission.awaitShare(q.change.startBy)
+	q.admission.AwaitShare(q.change.startBy)
 	return nil
 }
 
@@ -249,7 +249,7 @@ const batchRounds = 256
 const maxRefusalBytes = 40 << 20
 
 // conditionalBatch writes each key of a batch in a round of its own.
-func (c *Coordinator) conditionalBatch(a *admission, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
+func (c *Coordinator) conditionalBatch(a *admitted, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
 	run, changes := a.run, make([]*keyChange, len(r.GetOperations()))
 	for i, op := range r.GetOperations() {
 		of := mutation{verb: caspaxos.Put, name: "put", value: op.GetValue(), ttlMillis: op.GetTtlMs(), moment: c.momentOf(op), quorum: r.GetWriteQuorum()}
@@ -267,7 +267,7 @@ func (c *Coordinator) conditionalBatch(a *admission, startBy time.Time, r *kvv1.
 	}
 	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(changes)), Epoch: t.Epoch}
 	var refusalBytes atomic.Int64
-	a.awaitShare(changes[0].startBy)
+	a.AwaitShare(changes[0].startBy)
 	atOnce := batchRounds
 	if changes[0].named { // the others have to start in time
 		atOnce = int(min(batchRounds, c.cfg.Window.Slice()))

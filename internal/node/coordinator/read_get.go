@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -17,7 +18,7 @@ import (
 
 // Get reads a value. It does not block. done is called once, from any goroutine, and must not block.
 func (c *Coordinator) Get(ctx context.Context, limits Limits, r *kvv1.GetRequest, done func(*kvv1.GetResponse, error)) {
-	c.serve(ctx, limits, demand{op: opGet, verb: "get", key: r.GetKey(), keys: 1}, &getRequest{GetRequest: r, c: c, done: done})
+	c.serve(ctx, limits, admission.Demand{Kind: admission.Get, Verb: "get", Key: r.GetKey(), Keys: 1}, &getRequest{GetRequest: r, c: c, done: done})
 }
 
 // getRequest is a client's get.
@@ -30,9 +31,9 @@ type getRequest struct {
 	done  func(*kvv1.GetResponse, error)
 }
 
-func (g *getRequest) execute(a *admission) error {
+func (g *getRequest) execute(a *admitted) error {
 	err := g.read(a.run)
-	a.replyBytes = len(g.resp.GetValue())
+	a.ReplyBytes = len(g.resp.GetValue())
 	return err
 }
 
@@ -51,6 +52,9 @@ func (g *getRequest) read(r *run) error {
 		return g.readOwnCopy(r, t, ns)
 	}
 	g.c.noteKey(ns, g.GetKey(), false)
+	if g.GetSnapshot() != 0 {
+		return g.readSnapshot(r, ns, g.GetSnapshot())
+	}
 	if err := g.c.cfg.Clock.CheckOffset(); err != nil {
 		return err
 	}
@@ -69,7 +73,7 @@ func (g *getRequest) read(r *run) error {
 	if ns.Conditional {
 		job.repair = topology.RepairOff // it could copy a record that is never decided
 		if spec.Or(ns.R).Need(ns.N) >= quorum.Majority.Need(ns.N) {
-			return g.readConditional(r, ns, job)
+			return g.readWhole(r, ns, job)
 		}
 	}
 	res, err := g.c.read(r, job)
@@ -88,6 +92,31 @@ func (g *getRequest) read(r *run) error {
 	}
 	g.respond(res.receipt(g.c.cfg.Self), res.winner, now, !res.background)
 	return nil
+}
+
+func (g *getRequest) readSnapshot(r *run, ns *topology.Namespace, timestamp uint64) error {
+	read, err := g.c.readAt(r, ns, g.GetKey(), timestamp)
+	if err == nil {
+		g.respond(read.receipt, read.value, 0, true)
+	}
+	return err
+}
+
+func (g *getRequest) readWhole(r *run, ns *topology.Namespace, job readJob) error {
+	// A caller with a least version has seen it in the feed, and the snapshot of a standby may be older.
+	if !ns.HasStandbyView() || g.GetMinVersion() != nil {
+		return g.readConditional(r, ns, job)
+	}
+	err := g.c.readWhole(r, ns, func(snapshot uint64) error {
+		if snapshot != 0 {
+			return g.readSnapshot(r, ns, snapshot)
+		}
+		return g.readConditional(r, ns, job)
+	})
+	if err != nil {
+		g.resp = nil
+	}
+	return err
 }
 
 // readConditional answers with what a majority holds. Mostly the first replies agree on that.

@@ -162,7 +162,7 @@ func (q *replicaCall) answered(answer *replicav1.Reply, err error) {
 		}
 	}
 	good := r.err == nil
-	sample := fairshare.Sample{Node: r.node, Bytes: len(r.raw) + len(r.page.GetRows()), Sent: q.sent, Shared: answer.GetShared()}
+	sample := fairshare.Sample{Node: r.node, Bytes: len(r.raw) + len(r.page.GetRows()), Sent: q.sent, Allowance: q.c.diskAllowance(r.node), Shared: answer.GetShared()}
 	q.to <- r
 	if good {
 		q.c.cfg.Window.Observe(sample)

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -101,4 +103,17 @@ func (s *scan) settle(t *topology.Topology, key []byte) error {
 	}
 	w.send()
 	return w.wait()
+}
+
+// isFull reports whether a namespace refuses writes that add data. Only coordinators ask, and before they send anything. If replicas
+// refused records, then repairs, hints, moves and the resolving of locks would stop.
+func (c *Coordinator) isFull(ns *topology.Namespace) bool {
+	return ns.Limits.MaxBytes > 0 && ns.Limits.Full(c.cfg.Size(ns.ID)) && !mutant.On("size-limit-ignored")
+}
+
+// errNamespaceFull has the code PermissionDenied for the same reason as errReadOnly.
+func errNamespaceFull(namespace string) error {
+	return kverror.Errorf(codes.PermissionDenied, kverror.ReasonNamespaceFull,
+		"namespace %s has reached its size limit: nothing was written; delete keys, or raise the limit with kvctl namespace set %s --max-bytes SIZE",
+		namespace, parse.ShellWord(namespace)).With("namespace", namespace)
 }

@@ -1,10 +1,8 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -14,10 +12,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/node/fairshare"
-	"github.com/kvasirdb/kvasir/internal/node/usage"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
-	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
 
 // Limits bound a request.
@@ -46,7 +42,7 @@ func (l *Limits) setDefaults() {
 type keyRequest interface {
 	message
 	// execute returns when the request has succeeded or failed.
-	execute(*admission) error
+	execute(*admitted) error
 	// answer replies to the client. It does not block.
 	answer(error)
 }
@@ -55,20 +51,20 @@ type keyRequest interface {
 type keyRun struct {
 	run
 	keyRequest
-	admission admission
-	limits    Limits
-	err       error
+	admitted admitted
+	limits   Limits
+	err      error
 }
 
 // serve answers a request. It does not block.
-func (c *Coordinator) serve(ctx context.Context, limits Limits, d demand, q keyRequest) {
+func (c *Coordinator) serve(ctx context.Context, limits Limits, d admission.Demand, q keyRequest) {
 	limits.setDefaults()
-	k := &keyRun{keyRequest: q, admission: admission{demand: d}, limits: limits}
+	k := &keyRun{keyRequest: q, admitted: admitting(d), limits: limits}
 	k.start(c, ctx, limits.Deadline, k)
 }
 
 func (k *keyRun) serve(r *run) {
-	a := &k.admission
+	a := &k.admitted
 	if k.err = a.begin(r, k, k.limits); k.err == nil {
 		k.err = k.execute(a)
 		a.end(k.err)
@@ -86,71 +82,9 @@ type message interface {
 	GetToken() uint64
 }
 
-// admission is a request that counts as being served from begin to end. It must not be copied in between.
-type admission struct {
-	demand
-	run *run
-	// ctx says who asks. That of the run may change.
-	ctx   context.Context
-	began time.Time
-	// namespace and account are nil if the request is not accounted for.
-	namespace *topology.Namespace
-	account   *usage.Account
-	// ticket is its place in the window since turn, if it needs one. It waits for that until inLineUntil at most.
-	ticket            fairshare.Ticket
-	turn, inLineUntil time.Time
-	// replyBytes and lastWrite, which may stay nil, are set by the request before it ends.
-	replyBytes int
-	lastWrite  *replicatedWrite
-	// served is the counter of the gate that it has passed, or nil.
-	served *atomic.Int64
-}
-
-// begin admits a request. Unless it fails, the caller must call end with the outcome.
-func (a *admission) begin(r *run, m message, limits Limits) error {
-	c := r.c
-	a.run, a.ctx, a.began, r.spent.Of[slowlog.Processor] = r, r.ctx, limits.Arrived, limits.Waited
-	ns, err := a.passGate(m.GetNamespace(), limits.StartBy)
-	if err = cmp.Or(err, c.cfg.Refuse()); err == nil {
-		err = a.awaitLimits(ns, limits.StartBy)
-	}
-	// If the context has ended, the client may have sent the write to another node.
-	if err = cmp.Or(err, r.ctx.Err()); err == nil {
-		if err = c.admit(a, a.began); err != nil {
-			c.metrics.refused.Inc()
-		}
-	}
-	if err != nil {
-		a.leaveGate()
-		a.charge(time.Now(), time.Since(a.began), err)
-		return err
-	}
-	if err = c.catchUpWithClient(r, a.op, m); err != nil {
-		a.end(err)
-	} else if !a.waitsLater {
-		a.awaitShare(time.Time{})
-	}
-	return err
-}
-
-func (a *admission) end(err error) {
-	a.count(err)
-	a.leave()
-}
-
-// count notes that the request has been answered. The figures of the node leave out its waits for a rate limit or in a hold, which more
-// nodes would not shorten.
-func (a *admission) count(err error) {
-	c, now := a.run.c, time.Now()
-	took := now.Sub(a.began)
-	c.stats.record(a.op, now, took-a.run.spent.Of[slowlog.Rate]-a.run.spent.Of[slowlog.Cutover], err)
-	c.metrics.observe(a.op, took, err)
-	a.charge(now, took, err)
-}
-
 // catchUpWithClient brings this node up to what the client knows: its epoch and its latest timestamp. One from the
 // future is ignored for reads. A write with one is refused, since its version must be above that timestamp.
-func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
+func (c *Coordinator) catchUpWithClient(r *run, op admission.Kind, m message) error {
 	if have := c.cfg.Fence.Topology().Epoch; m.GetEpoch() > have {
 		if err := refreshTopology(r, m.GetEpoch(), 0); err != nil {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node has epoch %s and cannot fetch the client's epoch %s: %s",
@@ -162,7 +96,7 @@ func (c *Coordinator) catchUpWithClient(r *run, op operation, m message) error {
 		return nil
 	}
 	if err := c.checkClient(token, "token", "the client has seen a version from the future"); err != nil {
-		if op != opPut {
+		if op != admission.Put {
 			return nil
 		}
 		return err

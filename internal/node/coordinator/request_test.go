@@ -84,10 +84,10 @@ func TestDrain(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		short, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
 		defer cancel()
-		if err := n.coord.Drain(short); err == nil {
+		if err := n.coord.Admission.Drain(short); err == nil {
 			t.Error("drained while a request was being served")
 		}
-		if err := n.coord.Drain(context.Background()); err != nil {
+		if err := n.coord.Admission.Drain(context.Background()); err != nil {
 			t.Fatal(err)
 		}
 		if at := <-answered; at.Sub(began) < 100*time.Millisecond || time.Since(at) > 10*time.Millisecond {

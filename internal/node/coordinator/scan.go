@@ -17,9 +17,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
+	"github.com/kvasirdb/kvasir/internal/node/snapshot"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -41,9 +43,10 @@ const (
 var firstPageRecords = metamorphic.Limit("coordinator.firstPageRecords", 1000, 8)
 
 // Scan returns one page of a namespace's records in key order. Each record is what a quorum read of its
-// key would have returned at some moment during the scan. In a conditional namespace, a page within a partition is one moment.
+// key would have returned at some moment during the scan, unless a snapshot is read. In a conditional namespace, a page within a partition is
+// one moment.
 func (c *Coordinator) Scan(ctx context.Context, r *kvv1.ScanRequest) (*kvv1.ScanResponse, error) {
-	return c.scanPage(ctx, r, r.GetRaw() && slowlog.CollectorOf(ctx) == nil) // the raw scans that come through no gateway are backups
+	return c.scanPage(ctx, r, false)
 }
 
 // ScanForFeed is Scan for the snapshot of a watch or a link.
@@ -51,12 +54,13 @@ func (c *Coordinator) ScanForFeed(ctx context.Context, r *kvv1.ScanRequest) (*kv
 	return c.scanPage(ctx, r, true)
 }
 
-func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, unmetered bool) (_ *kvv1.ScanResponse, err error) {
-	run, admission := c.ownGoroutine(ctx), &admission{demand: demand{op: opScan, verb: "scan", key: r.GetPrefix(), keys: 1, unmetered: unmetered}}
-	if err := admission.begin(run, r, Limits{Arrived: time.Now()}); err != nil {
+func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, forFeed bool) (_ *kvv1.ScanResponse, err error) {
+	unmetered := forFeed || (r.GetRaw() && slowlog.CollectorOf(ctx) == nil) // the raw scans that come through no gateway are backups
+	run, a := c.ownGoroutine(ctx), new(admitting(admission.Demand{Kind: admission.Scan, Verb: "scan", Key: r.GetPrefix(), Keys: 1, Unmetered: unmetered, MemoryBytes: usualPageBytes}))
+	if err := a.begin(run, r, Limits{Arrived: time.Now()}); err != nil {
 		return nil, err
 	}
-	defer func() { admission.end(err) }()
+	defer func() { a.end(err) }()
 	_, ns, err := c.namespaceRetry(run, r.GetNamespace())
 	if err != nil {
 		return nil, err
@@ -73,6 +77,7 @@ func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, unmeter
 	if err != nil {
 		return nil, err
 	}
+	s.forFeed = forFeed
 	if r.GetByVnodes() {
 		defer s.keepToGroup(group)()
 	}
@@ -80,13 +85,13 @@ func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, unmeter
 	if s.head != nil { // it takes about as long as a few gets, so it waits for its turn
 		scans = c.partitionScans
 	}
-	if s.head != nil || c.spares(ns) {
+	if s.head != nil || c.Admission.Spares(ns) {
 		if err := scans.Acquire(ctx, 1); err != nil {
 			return nil, err
 		}
 	} else if !scans.TryAcquire(1) {
 		c.metrics.refused.Inc()
-		return nil, overloaded(maxScans, "it serves %d scans, the most that it accepts", maxScans)
+		return nil, admission.Overloaded(maxScans, "it serves %d scans, the most that it accepts", maxScans)
 	}
 	defer scans.Release(1)
 	if r.GetLargePages() && s.returned > usualPageRecords && c.largePages.TryAcquire(1) {
@@ -102,12 +107,19 @@ func (c *Coordinator) scanPage(ctx context.Context, r *kvv1.ScanRequest, unmeter
 	if err := c.observeTimestamp(run, s.newest); err != nil {
 		return nil, err
 	}
-	admission.replyBytes = s.page.SizeVT()
+	a.ReplyBytes = s.page.SizeVT()
 	return s.page, nil
 }
 
 func (s *scan) read() error {
+	takesSnapshot := s.req.GetTakeSnapshot() && s.decided && !s.done && s.c.cfg.Fence.Topology().CheckSnapshots(s.ns) == nil
 	switch {
+	case s.req.GetSnapshot() != 0:
+		return s.readKeptSnapshot(s.req.GetSnapshot())
+	case takesSnapshot && s.forFeed: // the snapshot of a standby's view may be older than the position of the watch
+		return s.readNewSnapshot()
+	case takesSnapshot:
+		return s.readFirstPage()
 	case s.done || !s.decided || !s.ns.HasHeads():
 	case s.head != nil:
 		return s.readPartition(s.head)
@@ -167,8 +179,13 @@ type scan struct {
 	// visit, if it is set, gets all records instead of the page, also dead ones.
 	visit func(key []byte, rec record.Record)
 	done  bool
-	// settles is set for SettleNamespace.
-	settles bool
+	// settles is set for SettleNamespace, and forFeed for ScanForFeed.
+	settles, forFeed bool
+	// snapshot is nil unless one is read. lostImages has the errors of the nodes that no longer have it.
+	snapshot   *snapshot.Snapshot
+	lostImages map[uint64]error
+	// needsAllValues is set once the replica that sends the values has turned out to be stale.
+	needsAllValues bool
 }
 
 func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namespace, spec quorum.Spec) (*scan, error) {
@@ -229,7 +246,7 @@ func (s *scan) round() error {
 	if err != nil {
 		return err
 	}
-	if ns.Partition != s.ns.Partition {
+	if ns.Partition != s.ns.Partition || s.snapshot != nil && ns.ID != s.ns.ID {
 		return errSwapped(ns.Name)
 	}
 	if s.last != nil {
@@ -247,6 +264,7 @@ func (s *scan) round() error {
 	for _, p := range parts {
 		if p.err != nil {
 			s.failed = append(s.failed, p.node)
+			s.noteLostImage(p)
 			retry = true
 		}
 	}
@@ -269,6 +287,9 @@ func (s *scan) round() error {
 
 // assign chooses the nodes to ask for every vnode: one for whole records, the others for headers.
 func (s *scan) assign(t *topology.Topology, ns *topology.Namespace) ([]*part, []asked, error) {
+	if s.snapshot != nil {
+		return s.assignImages()
+	}
 	alive := func(n uint64) bool { return s.c.cfg.Peers.Alive(n) && !slices.Contains(s.failed, n) }
 	goal := ns.Goal(s.spec.Or(ns.R), s.c.regionIn(t, ns))
 	parts := map[uint64]*part{}
@@ -338,14 +359,14 @@ func (s *scan) ask(t *topology.Topology, ns *topology.Namespace, parts []*part) 
 			s.run.lastReplier.Store(p.node)
 			replies <- reply{p, r, err}
 			if err == nil {
-				s.c.cfg.Window.Observe(fairshare.Sample{Node: p.node, Bytes: r.SizeVT(), Sent: sent, Shared: r.GetShared()})
+				s.c.cfg.Window.Observe(fairshare.Sample{Node: p.node, Bytes: r.SizeVT(), Sent: sent, Allowance: s.c.diskAllowance(p.node), Shared: r.GetShared()})
 			}
 			s.run.wake()
 		}
 		if err := s.c.cfg.Peers.Go(p.node, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Scan{Scan: &replicav1.Scan{
 			Namespace: ns.ID, Start: s.start, End: s.end, FullVnodes: p.full, HeaderVnodes: p.header,
 			Limit: max(share(s.wanted())+spareRecords, least), LimitBytes: max(share(s.roomBytes), minScanBytes), KeysOnly: s.req.GetKeysOnly(),
-			Reverse: s.req.GetReverse(), OpenHeads: s.heads, Digest: s.digests,
+			Reverse: s.req.GetReverse(), OpenHeads: s.heads, Digest: s.digests, Snapshot: s.page.GetSnapshot(),
 		}}}, s.run.deadline, done); err != nil {
 			done(nil, err)
 		}
@@ -389,6 +410,15 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		v := vnodes[0]
 		if len(vnodes) > 1 {
 			v = vnodes[(t.VnodeOf(s.ns, key)-s.vnodes[0])/(s.vnodes[1]-s.vnodes[0])]
+		}
+		if s.snapshot != nil {
+			rec, whole, err := s.takeGreatest(v.parts, key)
+			if err != nil || !whole {
+				s.needsAllValues = true // the next round begins with this key
+				return err
+			}
+			s.emit(key, rec)
+			continue
 		}
 		agreed, rec, err := take(v.parts, key)
 		if err != nil {

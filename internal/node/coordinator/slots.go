@@ -15,12 +15,13 @@ import (
 )
 
 // readOrder returns the slots that can be read now, the preferred ones first: those that do not move,
-// since replies that include a moving slot never count as agreeing; then this node; then those that reply fastest.
+// since replies that include a moving slot never count as agreeing; those that are not slow; then this node; then those that reply fastest.
 func (c *Coordinator) readOrder(slots []quorum.Slot) []int {
 	alive := c.cfg.Peers.Alive
 	order := make([]int, 0, len(slots))
 	var ranks [quorum.MaxN]struct {
 		moving  int
+		slow    int
 		typical time.Duration
 	}
 	for i, s := range slots {
@@ -36,12 +37,15 @@ func (c *Coordinator) readOrder(slots []quorum.Slot) []int {
 		case s.Write[1] != 0:
 			r.moving = 1
 		}
+		if c.cfg.Slow(s.Read) {
+			r.slow = 1
+		}
 		if r.typical = -1; s.Read != c.cfg.Self {
 			r.typical = c.latency.typical(s.Read)
 		}
 	}
 	slices.SortStableFunc(order, func(a, b int) int {
-		return cmp.Or(cmp.Compare(ranks[a].moving, ranks[b].moving), cmp.Compare(ranks[a].typical, ranks[b].typical))
+		return cmp.Or(cmp.Compare(ranks[a].moving, ranks[b].moving), cmp.Compare(ranks[a].slow, ranks[b].slow), cmp.Compare(ranks[a].typical, ranks[b].typical))
 	})
 	return order
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -18,21 +19,9 @@ const window = 30 * time.Second
 // again and again, and merging histograms costs more than the rest of a node's status.
 const snapshotAge = 2 * time.Second
 
-// operation is a class of requests, in the order of the first counters of package usage.
-type operation int
-
-const (
-	opGet operation = iota
-	opPut
-	opScan
-	operations
-)
-
-func (o operation) String() string { return [...]string{"get", "put", "scan"}[o] }
-
 // Stats keeps the rates and latencies of a coordinator's requests.
 type Stats struct {
-	classes [operations]classStats
+	classes [admission.Kinds]classStats
 }
 
 type classStats struct {
@@ -67,7 +56,7 @@ func newStats() *Stats {
 // newHistogram covers 1 µs to a minute with two digits.
 func newHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, 60_000_000, 2) }
 
-func (s *Stats) record(op operation, now time.Time, took time.Duration, err error) {
+func (s *Stats) record(op admission.Kind, now time.Time, took time.Duration, err error) {
 	c := &s.classes[op]
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -93,7 +82,7 @@ func (c *classStats) rotate(now time.Time) {
 	}
 }
 
-func (s *Stats) snapshot(op operation) Snapshot {
+func (s *Stats) snapshot(op admission.Kind) Snapshot {
 	c := &s.classes[op]
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,7 +152,7 @@ func (c *Coordinator) Refused() int { return c.metrics.refused.recent() }
 type metrics struct {
 	requests *prometheus.HistogramVec
 	// succeeded are those of requests with code OK, by operation.
-	succeeded  [operations]prometheus.Observer
+	succeeded  [admission.Kinds]prometheus.Observer
 	refused    *refusals
 	notEnough  prometheus.Counter
 	unknown    prometheus.Counter
@@ -198,13 +187,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		hedged:       counter("hedged_reads_total", "Reads for which one more replica was asked because another was late."),
 	}
 	reg.MustRegister(m.requests)
-	for op := range operations {
+	for op := range admission.Kinds {
 		m.succeeded[op] = m.requests.WithLabelValues(op.String(), codes.OK.String())
 	}
 	return m
 }
 
-func (m *metrics) observe(op operation, took time.Duration, err error) {
+func (m *metrics) observe(op admission.Kind, took time.Duration, err error) {
 	if err == nil {
 		m.succeeded[op].Observe(took.Seconds())
 		return

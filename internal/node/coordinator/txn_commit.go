@@ -46,8 +46,8 @@ type commitRequest struct {
 
 // serve holds the request's admission until the locks are resolved, so that resolving cannot fall behind new transactions.
 func (q *commitRequest) serve(r *run) {
-	a := &admission{demand: writesOf("transaction", q.GetOperations())}
-	a.throttled = q.GetNamespaceId() != 0 // only the Redis port sets that
+	a := new(admitting(writesOf("transaction", q.GetOperations())))
+	a.Throttled = q.GetNamespaceId() != 0 // only the Redis port sets that
 	if err := a.begin(r, q, q.limits); err != nil {
 		q.done(nil, err)
 		return

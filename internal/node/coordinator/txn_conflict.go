@@ -26,6 +26,12 @@ import (
 // lockTTL is how long a transaction may keep a key locked before any request may abort it. That leaves time to do so within a second.
 const lockTTL = 700 * time.Millisecond
 
+// isOverdue reports whether any request may abort the transaction of a lock. On slow disks a transaction has time for two more commits: that
+// of its locks, and that which resolves them.
+func (c *Coordinator) isOverdue(lock *record.Lock) bool {
+	return c.since(lock.Version.Time) > lockTTL+2*c.diskAllowance(c.cfg.Self)
+}
+
 // readThroughLock is readDecided for what clients see: the record of a locked key is the new one if its transaction has committed.
 func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now hlc.Timestamp, tr *trace) (*preparePhase, decision, error) {
 	for {
@@ -44,7 +50,7 @@ func (c *Coordinator) readThroughLock(r *run, namespace string, key []byte, now 
 				return nil, d, errLocked(err)
 			}
 		}
-		if c.since(lock.Version.Time) > lockTTL {
+		if c.isOverdue(lock) {
 			c.cleanupAsync(p.namespace, key)
 		}
 		switch status.State {
@@ -86,7 +92,7 @@ func (c *Coordinator) waitAndResolveLock(r *run, ns *topology.Namespace, at name
 	for {
 		now := time.Now()
 		r.deadline = now.Add(requestTimeout)
-		overdue := last != nil && max(now.Sub(seen), c.since(last.Version.Time)) > max(lockTTL, 8*roundTime)
+		overdue := last != nil && max(now.Sub(seen), c.since(last.Version.Time)) > max(lockTTL+2*c.diskAllowance(c.cfg.Self), 8*roundTime)
 		lock, older, left := c.queues.stillBlocked(at, func(k *keyChange) bool { return k.obsolete(now) || overdue && failure != nil })
 		for _, k := range left {
 			k.fail(errBlocked(failure))
@@ -157,7 +163,7 @@ func (c *Coordinator) pushTxn(r *run, ns *topology.Namespace, key []byte, lock *
 // readAfterPush reads a key, after resolving its lock if that is older than lockTTL.
 func (c *Coordinator) readAfterPush(r *run, ns *topology.Namespace, key []byte) (decision, error) {
 	d, err := c.readIn(r, ns, key)
-	if lock := d.record.Lock(); err == nil && lock != nil && c.since(lock.Version.Time) > lockTTL {
+	if lock := d.record.Lock(); err == nil && lock != nil && c.isOverdue(lock) {
 		if _, err = c.pushTxn(r, ns, key, lock, true); err == nil {
 			d, err = c.readIn(r, ns, key)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -22,9 +23,9 @@ import (
 
 // GetAll reads several keys as they were at one moment. Like Get it does not block.
 func (c *Coordinator) GetAll(ctx context.Context, limits Limits, r *kvv1.GetAllRequest, done func(*kvv1.GetAllResponse, error)) {
-	d := demand{op: opGet, verb: "get all", keys: max(len(r.GetKeys()), 1)}
+	d := admission.Demand{Kind: admission.Get, Verb: "get all", Keys: max(len(r.GetKeys()), 1)}
 	if len(r.GetKeys()) > 0 {
-		d.key = r.GetKeys()[0]
+		d.Key = r.GetKeys()[0]
 	}
 	c.serve(ctx, limits, d, &getAllRequest{GetAllRequest: r, c: c, done: done})
 }
@@ -56,9 +57,9 @@ func (s keySnapshot) equal(o keySnapshot) bool {
 // maxOptimisticReads is how often the keys are read before they are locked.
 var maxOptimisticReads = metamorphic.Limit("coordinator.maxOptimisticReads", 4, 2)
 
-func (g *getAllRequest) execute(a *admission) error {
+func (g *getAllRequest) execute(a *admitted) error {
 	err := g.readAll(a.run)
-	a.replyBytes = g.resp.SizeVT()
+	a.ReplyBytes = g.resp.SizeVT()
 	return err
 }
 
@@ -79,7 +80,20 @@ func (g *getAllRequest) readAll(r *run) (err error) {
 			g.c.noteKey(g.ns, key, false)
 		}
 	}
-	snapshots, err := g.snapshot(r)
+	var snapshots []keySnapshot
+	read := func(timestamp uint64) (err error) {
+		if timestamp != 0 {
+			snapshots, err = g.readAt(r, timestamp)
+		} else {
+			snapshots, err = g.snapshot(r)
+		}
+		return err
+	}
+	if g.GetSnapshot() != 0 {
+		err = read(g.GetSnapshot())
+	} else {
+		err = g.c.readWhole(r, g.ns, read)
+	}
 	if err != nil {
 		return err
 	}

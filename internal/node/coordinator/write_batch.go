@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
@@ -26,31 +27,31 @@ const maxBatchOperations = 10_000
 // startBy is as in Limits.
 func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest) (*kvv1.BatchResponse, error) {
 	d := writesOf("batch", r.GetOperations())
-	d.waitsLater = true
+	d.WaitsLater = true
 	return c.batch(ctx, startBy, r, d)
 }
 
 // EvictRecords is Batch for the node's own deletes, which must not wait behind the writes that need the room.
 func (c *Coordinator) EvictRecords(ctx context.Context, ns *topology.Namespace, r *kvv1.BatchRequest) (*kvv1.BatchResponse, error) {
 	r.Namespace = ns.Name
-	return c.batch(ctx, time.Time{}, r, demand{op: opPut})
+	return c.batch(ctx, time.Time{}, r, admission.Demand{Kind: admission.Put})
 }
 
 // writesOf describes the writes of several keys.
-func writesOf(verb string, ops []*kvv1.BatchOperation) demand {
-	d := demand{op: opPut, verb: verb, keys: max(len(ops), 1)}
+func writesOf(verb string, ops []*kvv1.BatchOperation) admission.Demand {
+	d := admission.Demand{Kind: admission.Put, Verb: verb, Keys: max(len(ops), 1), MemoryBytes: len(ops) * admission.KeyBytes}
 	for _, op := range slices.Backward(ops) {
-		d.key, d.bytes, d.adds = op.GetKey(), d.bytes+len(op.GetKey())+len(op.GetValue()), d.adds || !op.GetDelete()
+		d.Key, d.Bytes, d.Adds = op.GetKey(), d.Bytes+len(op.GetKey())+len(op.GetValue()), d.Adds || !op.GetDelete()
 	}
 	return d
 }
 
-func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest, d demand) (_ *kvv1.BatchResponse, err error) {
-	own, admission := c.ownGoroutine(ctx), &admission{demand: d}
-	if err := admission.begin(own, r, Limits{Arrived: time.Now(), StartBy: startBy}); err != nil {
+func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest, d admission.Demand) (_ *kvv1.BatchResponse, err error) {
+	own, a := c.ownGoroutine(ctx), new(admitting(d))
+	if err := a.begin(own, r, Limits{Arrived: time.Now(), StartBy: startBy}); err != nil {
 		return nil, err
 	}
-	defer func() { admission.end(err) }()
+	defer func() { a.end(err) }()
 	t, ns, err := c.namespaceRetry(own, r.GetNamespace())
 	if err != nil {
 		return nil, err
@@ -63,7 +64,7 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		return nil, err
 	}
 	if ns.Conditional {
-		return c.conditionalBatch(admission, startBy, r, t, ns)
+		return c.conditionalBatch(a, startBy, r, t, ns)
 	}
 	needsRounds := func(op *kvv1.BatchOperation) bool {
 		return op.GetCondition() != nil || wantsOnce(op.GetAttempt(), r.GetEpoch(), ns)
@@ -71,13 +72,13 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 	if i := slices.IndexFunc(r.GetOperations(), needsRounds); i >= 0 {
 		return nil, kverror.AsError(t.ErrNotConditional(ns.Name)).With("operation", i)
 	}
-	if d.adds && c.isFull(ns) {
+	if d.Adds && c.isFull(ns) {
 		return nil, errNamespaceFull(ns.Name)
 	}
 	if err := c.passSince(own, r); err != nil {
 		return nil, err
 	}
-	admission.standInLine(startBy)
+	a.StandInLine(startBy)
 	parts := map[uint32]*batchPart{}
 	var first record.Version
 	for i, op := range r.GetOperations() {
@@ -103,7 +104,7 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		p.indexes, p.operations = append(p.indexes, i), append(p.operations, op)
 		p.entries, p.versions = append(p.entries, entry), append(p.versions, version)
 	}
-	admission.awaitShare(time.Time{})
+	a.AwaitShare(time.Time{})
 	size := r.SizeVT()
 	bulk := len(r.GetOperations()) >= bulkOperations || size >= bulkBytes
 	if bulk { // the records have their versions, so this is like a delay of the network
@@ -123,7 +124,7 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 	}
 	own.spent.Add(c.replicateParts(ordered))
 	if last := ordered[len(ordered)-1]; last.err == nil {
-		admission.lastWrite = last.last()
+		a.lastWrite = last.last()
 	}
 	for _, p := range ordered {
 		for i, index := range p.indexes {

@@ -23,7 +23,7 @@ const (
 
 // awaitStragglers is flow control for bulk writes. A load that only waits for quorums runs at the rate of the second fastest replica. The
 // writes for the slowest one pile up in memory, and then become hints, which cost all nodes more than the writes themselves. So while much
-// is under way, the answer to a batch is delayed until all live replicas have replied. What they reply does not change it.
+// is under way, the answer to a batch is delayed until all live replicas have replied, except slow ones. What they reply does not change it.
 func (c *Coordinator) awaitStragglers(parts []*batchPart, deadline time.Time) {
 	until := time.Now().Add(min(maxStragglerWait, time.Until(deadline)/2))
 	for _, p := range parts {
@@ -34,7 +34,7 @@ func (c *Coordinator) awaitStragglers(parts []*batchPart, deadline time.Time) {
 }
 
 func (w *replicatedWrite) awaitStragglers(until time.Time) {
-	for w.c.writing.Load() > flowControlBytes && w.awaitsReplies() && w.run.err() == nil && time.Now().Before(until) {
+	for w.c.writing.Load() > flowControlBytes && w.awaitsQuickReplica() && w.run.err() == nil && time.Now().Before(until) {
 		w.run.wait(until)
 	}
 }

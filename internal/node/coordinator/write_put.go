@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -63,8 +64,8 @@ func (c *Coordinator) Delete(ctx context.Context, limits Limits, r *kvv1.DeleteR
 }
 
 // writeOf describes the write of one key.
-func writeOf(verb string, key, value []byte) demand {
-	return demand{op: opPut, verb: verb, key: key, keys: 1, bytes: len(key) + len(value), adds: value != nil, waitsLater: true}
+func writeOf(verb string, key, value []byte) admission.Demand {
+	return admission.Demand{Kind: admission.Put, Verb: verb, Key: key, Keys: 1, Bytes: len(key) + len(value), Adds: value != nil, WaitsLater: true}
 }
 
 // writeMessage is what clients' writes of one key have in common.
@@ -95,7 +96,7 @@ type writeRequest struct {
 	done      func(*kvv1.Receipt, error)
 }
 
-func (w *writeRequest) execute(a *admission) error {
+func (w *writeRequest) execute(a *admitted) error {
 	r := a.run
 	t, ns, err := w.c.namespaceRetry(r, w.GetNamespace())
 	if err != nil {
@@ -128,11 +129,11 @@ func (w *writeRequest) execute(a *admission) error {
 	if tr := w.write.trace; tr != nil {
 		tr.add(kvv1.TraceEvent_KIND_RECEIVED, "", "%s of a key in vnode %d of namespace %s: W=%d of N=%d", w.verb, w.write.vnode, ns.Name, ns.Writes(spec)[0].Need, ns.N)
 	}
-	a.standInLine(w.startBy)
+	a.StandInLine(w.startBy)
 	if w.write.entries, err = w.encode(nil); err != nil {
 		return err
 	}
-	a.awaitShare(time.Time{})
+	a.AwaitShare(time.Time{})
 	if err := w.write.start(); err != nil {
 		return err
 	}

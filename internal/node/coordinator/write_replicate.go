@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
@@ -35,6 +36,8 @@ type writeJob struct {
 	// note, restored, reclaims and linked are those of replicav1.Apply.
 	note                       []byte
 	restored, reclaims, linked bool
+	// parent is the version of the record that a Paxos round has found.
+	parent record.Version
 	// decided is set for the rows of a partition, which copies for reports get, too, unless skipCopies is set.
 	decided, skipCopies bool
 	// goals are how many slots must have the records. holders are the nodes that are known to have
@@ -82,6 +85,8 @@ type replicatedWrite struct {
 		// last is the latest target that has replied while the write was waited for. It has taken so long, and needed disk to store the records.
 		last       uint64
 		took, disk time.Duration
+		// confirmed is the ballot of a round, once that may be confirmed to the replicas.
+		confirmed hlc.Timestamp
 		// ended, unless it is nil, is called when the write ends. It is set only while a reply is missing.
 		ended func()
 	}
@@ -114,10 +119,10 @@ func (c *Coordinator) newWrite(job writeJob) (*replicatedWrite, error) {
 	for _, e := range job.entries {
 		w.size += int64(len(e.GetKey())+len(e.GetRecord())) + 512
 	}
-	if limit := c.inFlightLimit(); c.writing.Add(w.size) > limit && !(w.size <= rpc.LargeBytes && c.writing.Load() < limit+limit/8 && c.spares(job.namespace)) {
+	if limit := c.inFlightLimit(); c.writing.Add(w.size) > limit && !(w.size <= rpc.LargeBytes && c.writing.Load() < limit+limit/8 && c.Admission.Spares(job.namespace)) {
 		c.writing.Add(-w.size)
 		c.metrics.refused.Inc()
-		return nil, overloaded(limit, "%d bytes of writes are under way, the most that it accepts", limit)
+		return nil, admission.Overloaded(limit, "%d bytes of writes are under way, the most that it accepts", limit)
 	}
 	c.background.Add(1)
 	return w, nil
@@ -182,7 +187,7 @@ func (w *replicatedWrite) send() {
 	}
 	live := make([]uint64, 0, len(targets))
 	for _, n := range targets {
-		if w.c.cfg.Peers.Alive(n) {
+		if w.c.cfg.Peers.Alive(n) && !w.passesOver(n) {
 			live = append(live, n)
 			continue
 		}
@@ -201,10 +206,10 @@ func (w *replicatedWrite) send() {
 	}
 	// The hints for nodes that are down go into the commit of one that is not: this node's if it is a
 	// replica, so that nothing is synced twice.
-	if slices.Contains(live, w.c.cfg.Self) {
+	if slices.Contains(live, w.c.cfg.Self) && !w.c.cfg.Slow(w.c.cfg.Self) {
 		w.carrier = w.c.cfg.Self
 	} else if len(live) > 0 {
-		w.carrier = live[max(0, slices.IndexFunc(live, func(n uint64) bool { return w.farRegion(n) == "" }))]
+		w.carrier = live[max(0, slices.IndexFunc(live, func(n uint64) bool { return w.farRegion(n) == "" && !w.c.cfg.Slow(n) }))]
 	}
 	w.mu.Waiting = len(live) + 1 // one for the sending itself
 	w.mu.Acked = make([]uint64, 0, len(live))
@@ -247,7 +252,7 @@ func (w *replicatedWrite) newDelivery(n uint64, now, deadline time.Time, pause t
 		replicatedWrite: w, node: n, sent: now, deadline: deadline, pause: pause,
 		apply: replicav1.Apply{Namespace: w.namespace.ID, Vnode: w.vnode, Source: w.source, Entries: w.entries, ReadAt: uint64(w.readAt), Note: w.note, Restored: w.restored, Reclaims: w.reclaims},
 	}
-	d.apply.Linked = w.linked
+	d.apply.Linked, d.apply.ParentTime, d.apply.ParentIncarnation = w.linked, uint64(w.parent.Time), w.parent.Incarnation
 	if n == w.carrier {
 		d.apply.HintTargets = w.hinted
 	}
@@ -265,7 +270,7 @@ func (d *delivery) send() {
 func (d *delivery) answered(reply *replicav1.Reply, err error) {
 	if d.node == d.c.cfg.Self && d.source == replicav1.Source_SOURCE_FIRST_HAND {
 		now := time.Now()
-		d.c.commits.observe(now, now.Sub(d.sent))
+		d.c.Admission.Committed(now, max(now.Sub(d.sent)-d.c.diskAllowance(d.node), 0))
 	}
 	if err != nil && kverror.AsError(err).Reason == kverror.ReasonNotReady && d.pause <= maxNotReadyBackoff {
 		time.AfterFunc(d.pause, func() { d.newDelivery(d.node, time.Now(), d.deadline, 2*d.pause).send() })
@@ -275,7 +280,7 @@ func (d *delivery) answered(reply *replicav1.Reply, err error) {
 		d.overtaken(d.node, result)
 	}
 	if err == nil {
-		d.c.cfg.Window.Observe(fairshare.Sample{Node: d.node, Write: true, Bytes: int(d.size), Sent: d.sent, Shared: reply.GetShared()})
+		d.c.cfg.Window.Observe(fairshare.Sample{Node: d.node, Write: true, Bytes: int(d.size), Sent: d.sent, Allowance: d.c.diskAllowance(d.node), Shared: reply.GetShared()})
 	}
 	d.replied(d.node, time.Duration(reply.GetApply().GetDiskUs())*time.Microsecond, err)
 }
@@ -309,6 +314,9 @@ func (w *replicatedWrite) replied(node uint64, disk time.Duration, err error) {
 func (w *replicatedWrite) acknowledged(node uint64) {
 	late := w.mu.Reached()
 	reached := w.mu.Ack(node)
+	if w.mu.confirmed != 0 {
+		w.c.queueConfirmation(w.mu.confirmed, node)
+	}
 	if w.trace == nil {
 		return
 	}
@@ -497,13 +505,6 @@ func (w *replicatedWrite) waitAll() error {
 		}
 		w.run.wait(w.run.deadline)
 	}
-}
-
-// awaitsReplies reports whether a target has neither replied nor failed yet.
-func (w *replicatedWrite) awaitsReplies() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.mu.Waiting > 0
 }
 
 // evaluate reports whether the outcome of the write is settled, and what it is.

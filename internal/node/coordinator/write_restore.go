@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -22,11 +23,14 @@ import (
 // Restore stores records of a backup with the versions that they had. It returns when as many replicas have them as for any
 // other write, and all copies for reports that writes wait for.
 func (c *Coordinator) Restore(ctx context.Context, r *kvv1.RestoreRequest) (_ *kvv1.RestoreResponse, err error) {
-	own, admission := c.ownGoroutine(ctx), &admission{demand: demand{op: opPut, verb: "restore", keys: max(len(r.GetRecords()), 1), bytes: r.SizeVT(), adds: true}}
-	if err := admission.begin(own, r, Limits{Arrived: time.Now()}); err != nil {
+	own, a := c.ownGoroutine(ctx), new(admitting(admission.Demand{
+		Kind: admission.Put, Verb: "restore", Keys: max(len(r.GetRecords()), 1), Bytes: r.SizeVT(), Adds: true,
+		MemoryBytes: len(r.GetRecords()) * admission.KeyBytes,
+	}))
+	if err := a.begin(own, r, Limits{Arrived: time.Now()}); err != nil {
 		return nil, err
 	}
-	defer func() { admission.end(err) }()
+	defer func() { a.end(err) }()
 	resp := &kvv1.RestoreResponse{}
 	err = retryOnStaleEpoch(own, func() error {
 		t, ns, err := c.namespaceRetry(own, r.GetNamespace())

@@ -21,7 +21,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/node/snapshot"
 	"github.com/kvasirdb/kvasir/internal/node/usage"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -42,10 +44,13 @@ type Config struct {
 	// Connect returns a client of this cluster. Dial opens connections to other clusters.
 	Connect func(context.Context, ...client.Option) (*client.Client, error)
 	Dial    rpc.Dialer
-	// BytesPerSecond bounds a scan. Reads counts the clients' reads at this node's replica.
+	// BytesPerSecond bounds a scan.
 	BytesPerSecond int
-	Reads          func() uint64
+	Pacer          *pace.Pacer
 	Usage          *usage.Ledger
+	Snapshots      *snapshot.Taker
+	// CheckSpace returns an error while the nodes have no disk space for copies.
+	CheckSpace func() error
 }
 
 // Service implements adminv1.CopierServiceServer.
@@ -67,7 +72,7 @@ func (s *Service) Quiesce(ctx context.Context, r *adminv1.QuiesceRequest) (*admi
 	}
 	ns := s.Topology().Namespace(r.GetNamespace())
 	held := ns != nil && ns.Cutover == topology.Held
-	for s.Applied() < r.GetEpoch() || held && !s.Coordinator.Quiet(ns.Name) {
+	for s.Applied() < r.GetEpoch() || held && !s.Coordinator.Admission.Quiet(ns.Name) {
 		if !sleep(ctx, quietPoll) {
 			return nil, ctx.Err()
 		}
@@ -126,10 +131,12 @@ type copier struct {
 	from, own *client.Client
 	// at is replaced, and never changed.
 	at *topologyv1.Checkpoint
-	// log is nil unless the target is a standby that may be promoted. pages is nil unless their keys change.
+	// log and view are nil unless the target is a standby that may be promoted. pages is nil unless their keys change.
 	log   *redoLog
+	view  *standbyView
 	pages *pageMover
-	pace  pace
+	// nextPage is when the scan may continue.
+	nextPage time.Time
 	// began is later than all clocks of the source when this term began. The watermark would not do: a new feed lacks the writes of the
 	// seconds between that and its own beginning.
 	began uint64
@@ -168,7 +175,7 @@ func (s *Service) newCopier(ctx context.Context, r *adminv1.RunCopierRequest) (*
 		c.source = c.target
 	}
 	if c.target.Replaces == 0 {
-		c.log = &redoLog{copier: c}
+		c.log, c.view = &redoLog{copier: c}, &standbyView{copier: c}
 	} else if source.HasHeads() && c.target.HasHeads() && source.Partition != c.target.Partition {
 		c.pages = &pageMover{copier: c}
 	}
@@ -185,6 +192,7 @@ func (c *copier) run(ctx context.Context) (err error) {
 		if err := c.log.open(ctx); err != nil {
 			return err
 		}
+		defer c.view.close(ctx)
 		if c.reached(0); c.target.Standby.Role == topology.Promoting {
 			return c.promote(ctx)
 		}
@@ -278,6 +286,11 @@ func (c *copier) insist(ctx context.Context, try func(context.Context) error) er
 			return ctx.Err()
 		}
 	}
+}
+
+// awaitSpace waits until the nodes have disk space for copies, and reports that as the reason of a stall.
+func (c *copier) awaitSpace(ctx context.Context) error {
+	return c.insist(ctx, func(context.Context) error { return c.CheckSpace() })
 }
 
 func signal(ch chan<- struct{}) {

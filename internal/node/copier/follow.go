@@ -176,19 +176,21 @@ func (c *copier) follow(ctx context.Context) error {
 			}
 			var scan <-chan time.Time
 			if c.scanning() && len(steps) == 0 {
-				scan = time.After(time.Until(c.pace.next))
+				scan = time.After(time.Until(c.nextPage))
 			} else if c.scanning() { // changes come first, but some may always be waiting
-				scan = time.After(time.Until(c.pace.next.Add(maxRest)))
+				scan = time.After(time.Until(c.nextPage.Add(maxPageDelay)))
 			}
 			select {
 			case <-ctx.Done():
 				err = ctx.Err()
 			case <-c.stopping:
+			case <-c.view.restDue():
+				err = c.view.rest(ctx)
 			case <-scan:
 				err = c.scanPage(ctx)
 			case first := <-steps:
 				for _, s := range first.withWaiting(steps) {
-					c.pace.written = c.pace.written || len(s.records) > 0
+					c.Pacer.NoteClient(time.Now(), len(s.records)) // the clients of a standby are at its source, which the scan reads
 					whole = s.watermark != nil
 					if err = c.take(ctx, s); err != nil {
 						break
@@ -211,6 +213,11 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 	if assert.On {
 		s.assertSize()
 	}
+	if len(s.records) > 0 {
+		if err := c.awaitSpace(ctx); err != nil {
+			return err
+		}
+	}
 	logs := c.log != nil && !mutant.On("standby-without-log")
 	if logs {
 		err = c.log.add(ctx, s.records)
@@ -228,6 +235,12 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 		}
 		return nil
 	}
+	hasBatch := logs && !c.log.isEmpty()
+	if hasBatch {
+		if err := c.view.beginBatch(ctx); err != nil {
+			return err
+		}
+	}
 	before := c.at.GetWatermark()
 	c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = w.Token, max(at.Watermark, w.Timestamp) })
 	if c.log != nil {
@@ -242,9 +255,13 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 	} else {
 		c.reached(max(hlc.Timestamp(w.Now).Time().Sub(hlc.Timestamp(w.Timestamp).Time()), 1) + time.Since(s.arrived))
 	}
-	if logs {
-		return c.log.replay(ctx)
+	if !hasBatch {
+		return nil
 	}
+	if err := c.log.replay(ctx); err != nil {
+		return err
+	}
+	c.view.endBatch()
 	return nil
 }
 
@@ -266,6 +283,9 @@ func (c *copier) leftToScan(r *copied) bool {
 
 // scanPage copies the next page of the source's records.
 func (c *copier) scanPage(ctx context.Context) error {
+	if err := c.awaitSpace(ctx); err != nil {
+		return err
+	}
 	options := []client.CallOption{client.Namespace(c.source.Name), clientopt.Raw(), clientopt.ByVnodes()}
 	if !c.source.Conditional {
 		options = append(options, client.R(strconv.Itoa(c.source.Cover().Any())), client.Repair(client.RepairBlocking))
@@ -297,7 +317,7 @@ func (c *copier) scanPage(ctx context.Context) error {
 		at.ScanToken, at.Records, at.Bytes = next, at.Records+uint64(len(page)), at.Bytes+uint64(size)
 	})
 	c.reached(0)
-	c.pace.note(began, bytesOf(records), c.BytesPerSecond, c.Reads(), 2*len(old) >= len(page))
+	c.schedulePage(began, bytesOf(records), 2*len(old) < len(page))
 	return nil
 }
 

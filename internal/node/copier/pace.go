@@ -7,46 +7,29 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 )
 
-// pace says when a scan may continue.
-type pace struct {
-	next time.Time
-	// written is set if the source has changed since the last page. reads is the count of the node's reads then.
-	written bool
-	reads   uint64
-	// busyAt is when clients were last seen.
-	busyAt time.Time
-}
+// maxPageDelay is how long a page of the scan gives way to changes.
+const maxPageDelay = 2 * time.Second
 
-const (
-	// restFactor is how many times as long as it has worked a scan rests while there are clients. What it writes is compacted
-	// later, which takes longer still.
-	restFactor = 11
-	maxRest    = 2 * time.Second
-	// fewReads during a page are no load: idle workers cause them, and so does the page itself.
-	fewReads = 16
-)
-
-// note notes a page, of which size bytes were copied. Unless mayRest is set, only bytesPerSecond delays the next one.
-func (p *pace) note(began time.Time, size, bytesPerSecond int, reads uint64, mayRest bool) {
-	if p.written || reads-p.reads > fewReads && p.reads != 0 {
-		p.busyAt = time.Now()
+// schedulePage sets when the scan continues after a page, of which size bytes were copied. If the scan is urgent, only BytesPerSecond
+// delays it.
+func (c *copier) schedulePage(began time.Time, size int, urgent bool) {
+	c.nextPage = began.Add(time.Duration(size) * time.Second / time.Duration(c.BytesPerSecond))
+	if urgent {
+		return
 	}
-	p.next, p.written, p.reads = began.Add(time.Duration(size)*time.Second/time.Duration(bytesPerSecond)), false, reads
-	rested := time.Now().Add(min(restFactor*time.Since(began), maxRest))
-	if mayRest && time.Since(p.busyAt) < maxRest && rested.After(p.next) {
-		p.next = rested
+	if rested := time.Now().Add(c.Pacer.Rest(pace.CopyPage, time.Since(began))); rested.After(c.nextPage) {
+		c.nextPage = rested
 	}
 }
 
 const (
 	// recordBytes is how many bytes cost as much as the round of a record.
 	recordBytes = 512
-	// sliceRestFactor is how many times as long as a slice has taken the next one waits.
-	sliceRestFactor = 3
 	// maxSpreadLag is the age from which changes are applied at full speed. They are up to half a second older than the watermark.
-	maxSpreadLag = changelog.ClosedTimestampLag + time.Second
+	maxSpreadLag = changelog.MaxLag + time.Second
 )
 
 var sliceBytes = metamorphic.Limit("copier.sliceBytes", 16<<10, 1)
@@ -62,7 +45,7 @@ func (c *copier) spread(ctx context.Context, s *step) (err error) {
 		if err, left = c.apply(ctx, left[:n], false), left[n:]; err != nil || len(left) == 0 {
 			break
 		}
-		if sleep(ctx, min(sliceRestFactor*time.Since(began), maxRest/10)) && time.Now().After(c.pace.next) {
+		if sleep(ctx, c.Pacer.Rest(pace.CopyChanges, time.Since(began))) && time.Now().After(c.nextPage) {
 			err = c.scanPage(ctx)
 		}
 	}

@@ -83,6 +83,9 @@ func (m *pageMover) place(ctx context.Context, records []*copied) (placed []*cop
 func (m *pageMover) askSource(ctx context.Context, id, page []byte) (placement, error) {
 	key := m.source.Partition.PageKey(page, id, partition.OwnerPage)
 	v, err := m.get(ctx, m.from, m.source, key)
+	if err == nil && mutant.On("notes-taken-for-pages") && !m.scanning() {
+		err = m.readAhead(ctx)
+	}
 	if err != nil || v.Value == nil {
 		return placement{}, err
 	}

@@ -81,12 +81,18 @@ func (l *redoLog) open(ctx context.Context) error {
 	if err := l.write(ctx, l.head); err != nil {
 		return err
 	}
+	if err := l.view.open(ctx); err != nil {
+		return err
+	}
 	if !mutant.On("standby-log-not-replayed") {
 		if err := l.replay(ctx); err != nil {
 			return err
 		}
 	}
 	if err := l.commit(ctx, l.at.GetWatermark(), l.head.GetAheadMs()); err != nil {
+		return err
+	}
+	if err := l.view.rest(ctx); err != nil {
 		return err
 	}
 	for r, err := range l.own.Scan(ctx, client.Range{Prefix: append(topology.RedoLogKey(l.target.ID), '/'), End: l.prefixOfTerm(), KeysOnly: true}, inLinks) {
@@ -110,20 +116,26 @@ func (l *redoLog) chunkPrefix() string { return fmt.Sprintf("%s%d/", l.prefixOfT
 var errLogTaken = kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "another copier has taken the redo log over")
 
 func (l *redoLog) write(ctx context.Context, head *adminv1.RedoLog) error {
-	when := client.IfAbsent()
-	if l.version != (client.Version{}) {
-		when = client.IfVersion(l.version)
-	}
 	encoded, err := proto.Marshal(head)
 	if err != nil {
 		return err
 	}
-	receipt, err := l.own.Put(ctx, topology.RedoLogKey(l.target.ID), encoded, inLinks, when) // after an unknown outcome, the next term finds out
-	if errors.Is(err, client.ErrConflict) {
-		return errLogTaken
-	}
-	l.head, l.version = head, receipt.Version
+	l.head = head
+	l.version, err = l.swap(ctx, topology.RedoLogKey(l.target.ID), l.version, encoded)
 	return err
+}
+
+// swap replaces a record of topology.LinksNamespace that has a version, or that is absent if the version is zero. It returns the new one.
+func (c *copier) swap(ctx context.Context, key []byte, version client.Version, value []byte) (client.Version, error) {
+	when := client.IfAbsent()
+	if version != (client.Version{}) {
+		when = client.IfVersion(version)
+	}
+	receipt, err := c.own.Put(ctx, key, value, inLinks, when) // after an unknown outcome, the next term finds out
+	if errors.Is(err, client.ErrConflict) {
+		return version, errLogTaken
+	}
+	return receipt.Version, err
 }
 
 // add adds a step to the next batch.
@@ -145,6 +157,9 @@ func (l *redoLog) add(ctx context.Context, records []*copied) error {
 	}
 	return nil
 }
+
+// isEmpty reports whether the next batch has no changes.
+func (l *redoLog) isEmpty() bool { return l.chunks == 0 && l.tail.Len() == 0 }
 
 // commit makes the next batch the one of the log, with the copier's checkpoint. The target has all changes up to applied.
 func (l *redoLog) commit(ctx context.Context, applied uint64, aheadMs int64) error {

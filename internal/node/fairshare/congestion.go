@@ -42,6 +42,8 @@ type Sample struct {
 	// Bytes is the size of the records that it has carried, in either direction.
 	Bytes int
 	Sent  time.Time
+	// Allowance is a part of its time that does not count, because the replica's disk is slow.
+	Allowance time.Duration
 	// Shared is what the replica has said of itself: see Window.Shared.
 	Shared bool
 }
@@ -151,7 +153,7 @@ func (c *congestionControl) observe(s Sample, now time.Time, active bool) (_ tim
 		m.began = now
 	}
 	d := m.byNode[s.Node]
-	m.byNode[s.Node], m.calls = delays{d.sum + max(took-base-base/4, 0), d.calls + 1}, m.calls+1
+	m.byNode[s.Node], m.calls = delays{d.sum + max(took-base-base/4-s.Allowance, 0), d.calls + 1}, m.calls+1
 	if m.calls < periodSamples || now.Sub(m.began) < period {
 		return 0, false
 	}

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -29,6 +31,13 @@ type change struct {
 }
 
 func (c *change) sizeBytes() int { return 256 + len(c.Key) + len(c.Value) }
+
+// detached returns a copy that does not keep the page of its row in memory.
+func (c *change) detached() *change {
+	own := *c
+	own.Change = proto.CloneOf(c.Change)
+	return &own
+}
 
 // follows reports whether a change may have been made after a watch began, at a time and before a batch. The time alone is not
 // enough: a later write may have an earlier timestamp, from the clock of another node.

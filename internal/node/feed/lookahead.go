@@ -50,7 +50,7 @@ func (l lookahead) Round(of *changelog.Row) (rows []*changelog.Row, err error) {
 }
 
 func (l lookahead) CarriedLocks(until hlc.Timestamp) ([]*changelog.Row, error) {
-	known, closed := &l.carriedLocks, l.targetClosedTimestamp(l.namespace)
+	known, closed := &l.carriedLocks, l.assuredClosed(l.namespace)
 	known.rows = slices.DeleteFunc(known.rows, func(row *changelog.Row) bool { return row.Time <= l.read || row.Time > known.until })
 	err := l.scan(l.keys.vnodes(l.topology, l.namespace), max(l.read, known.until), until, closed, func(page []*changelog.Row, to hlc.Timestamp) {
 		for _, row := range page {

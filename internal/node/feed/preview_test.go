@@ -29,6 +29,7 @@ func TestPreviewSkipsNothing(t *testing.T) {
 		for _, resumes := range []string{"never", "during", "after"} {
 			t.Run(begins+","+resumes, func(t *testing.T) {
 				run(t, writeOne, func(c *cluster) {
+					c.stayOpen()
 					if begins == "during" {
 						c.cut(3)
 					}
@@ -61,6 +62,7 @@ func TestPreviewSkipsNothing(t *testing.T) {
 
 func TestIncompleteListIsRepeated(t *testing.T) {
 	run(t, writeOne, func(c *cluster) {
+		c.stayOpen()
 		c.cut(3)
 		c.must(c.send(3, firstHand, "far", value("1", 0)))
 		c.must(c.send(1, firstHand, "near", value("1", 0)))
@@ -82,6 +84,7 @@ func TestIncompleteListIsRepeated(t *testing.T) {
 // The cut outlasts the logs, and has ten times the writes that a reader may hold. One that held too many would stop following.
 func TestPreviewOfALongCut(t *testing.T) {
 	run(t, writeOne, func(c *cluster) {
+		c.stayOpen()
 		c.reconfigure(func(cfg *feed.Config) { cfg.SharedReaderBytes = 20 << 10 })
 		s := c.watch(&kvv1.WatchRequest{KeysOnly: true})
 		c.cut(3)
@@ -117,6 +120,7 @@ func TestWatchesThatWaitSaySo(t *testing.T) {
 
 func TestAnIncompleteListReplacesNoCompleteCopy(t *testing.T) {
 	run(t, writeOne, func(c *cluster) {
+		c.stayOpen()
 		s := c.watch(c.all())
 		c.put("a", "1")
 		s.want(settle, "a=1")

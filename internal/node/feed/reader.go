@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// closeInterval is the step by which closed timestamps advance. All readers close the same ones, so many cost no more than one.
+	// closeInterval is the longest step by which closed timestamps advance.
 	closeInterval = 500 * time.Millisecond
 	// A reader that holds aheadBytes asks only those nodes that it waits for.
 	aheadBytes = 4 << 20
@@ -89,8 +89,10 @@ type reader struct {
 type reply struct {
 	source *source
 	call   *replicav1.Changes
-	result *replicav1.ChangesResult
-	err    error
+	// assured is what the log had to close when the call was sent.
+	assured hlc.Timestamp
+	result  *replicav1.ChangesResult
+	err     error
 }
 
 type batch struct {
@@ -107,27 +109,6 @@ func (s *Service) newReader(o origin, ns *topology.Namespace, keys selection, fr
 	}
 	r.emitter = newEmitter(s.cfg.Clock)
 	return r
-}
-
-// closingOf returns the watermark lag of a namespace, and the step by which its closed timestamps advance.
-func closingOf(ns *topology.Namespace) (lag, step time.Duration) {
-	if ns.Cutover >= topology.Closing {
-		return changelog.CutoverLag, closeInterval / 10
-	}
-	return changelog.ClosedTimestampLag, closeInterval
-}
-
-// targetClosedTimestamp returns the latest timestamp that logs may close now: the present minus the watermark lag.
-func (s *Service) targetClosedTimestamp(ns *topology.Namespace) hlc.Timestamp {
-	lag, step := closingOf(ns)
-	at := s.cfg.Clock.Now() - lag.Milliseconds()
-	return hlc.At(at-at%step.Milliseconds()) - 1
-}
-
-// untilNextClose returns how long it is until targetClosedTimestamp returns a later time.
-func (r *reader) untilNextClose() time.Duration {
-	_, step := closingOf(r.namespace)
-	return step - time.Duration(r.cfg.Clock.Now()%step.Milliseconds())*time.Millisecond
 }
 
 // untilNextPoll returns how long it is until a node may have to be asked.
@@ -212,8 +193,8 @@ func (r *reader) pollSources() {
 		r.followAgainAt = time.Now().Add(closedOnlyFor)
 		r.restart(r.topology, r.namespace)
 	}
-	now, closing := time.Now(), r.targetClosedTimestamp(r.namespace)
-	if r.follow && !r.following() && r.read < changelog.Before(closing, closedOnlyFor/2) {
+	now, closing := time.Now(), r.wantedClosed()
+	if r.follow && !r.following() && r.read < changelog.Before(r.assuredClosed(r.namespace), closedOnlyFor/2) {
 		r.followAgainAt = now.Add(closeInterval) // not before it has caught up
 	}
 	for _, s := range r.byNode {
@@ -232,10 +213,11 @@ func (r *reader) pollSources() {
 		case r.following() && len(s.vnodes) > 0 && s.unread != 0:
 			op.After = uint64(s.unread)
 		case r.following() && len(s.vnodes) > 0:
-			if op.Follow, op.Cursor = true, s.followCursor; s.followCursor != 0 && s.through >= closing {
+			op.Follow, op.Cursor = true, s.followCursor
+			if s.followCursor != 0 && s.isReadFor(closing) {
 				op.WaitMs = uint32(r.untilNextClose().Milliseconds())
 			}
-		case s.through >= closing || s.through > r.read && r.rows.bytes > aheadBytes:
+		case s.isReadFor(closing) || s.through > r.read && r.rows.bytes > aheadBytes:
 			continue
 		default:
 			op.Until, s.followCursor, s.unread = uint64(closing), 0, 0
@@ -249,8 +231,8 @@ func (r *reader) pollSources() {
 
 func (r *reader) send(s *source, op *replicav1.Changes, now time.Time) {
 	s.asked = now
-	replies := r.replies
-	done := func(answer *replicav1.Reply, err error) { replies <- reply{s, op, answer.GetChanges(), err} }
+	replies, assured := r.replies, r.assuredClosed(r.namespace)
+	done := func(answer *replicav1.Reply, err error) { replies <- reply{s, op, assured, answer.GetChanges(), err} }
 	err := errDown
 	if r.cfg.Peers.Alive(s.node) {
 		err = r.cfg.Peers.Go(s.node, &replicav1.Call{Epoch: r.topology.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, now.Add(logCallTimeout), done)
@@ -267,7 +249,7 @@ var (
 
 func (r *reader) handleReply(ctx context.Context, a reply) {
 	s, res, err := a.source, a.result, a.err
-	if err == nil && res.GetClosed() < a.call.GetClose() {
+	if err == nil && hlc.Timestamp(res.GetClosed()) < min(hlc.Timestamp(a.call.GetClose()), a.assured) {
 		err = errSlowClock
 	}
 	if err == nil {
@@ -288,13 +270,14 @@ func (r *reader) handleReply(ctx context.Context, a reply) {
 	}
 	if s.unread == 0 { // rows that arrive from here on may be missing in later pages, and come with this cursor
 		s.followCursor, s.closed = res.GetCursor(), hlc.Timestamp(res.GetClosed())
+		s.wanted = hlc.Timestamp(a.call.GetClose())
 	}
 	if r.unordered && a.call.GetUntil() != 0 {
 		s.adaptSpan(a.call, res)
 	}
 	switch cut := hlc.Timestamp(res.GetCut()); {
 	case cut == 0 && a.call.GetUntil() != 0:
-		s.through = hlc.Timestamp(a.call.GetUntil())
+		s.through = min(hlc.Timestamp(a.call.GetUntil()), s.closed)
 	case cut == 0:
 		s.through, s.unread = s.closed, 0
 	case cut <= s.closed:
@@ -302,7 +285,7 @@ func (r *reader) handleReply(ctx context.Context, a reply) {
 	default:
 		s.through, s.unread = s.closed, cut
 	}
-	if r.gathers && a.call.GetWaitMs() > 0 && s.through >= r.targetClosedTimestamp(r.namespace) {
+	if r.gathers && a.call.GetWaitMs() > 0 && s.isReadFor(r.wantedClosed()) {
 		s.next = time.Now().Add(min(gatherInterval, r.untilNextClose()))
 	}
 }
@@ -362,8 +345,9 @@ func (r *reader) advance(ctx context.Context, b *batch) (again bool, _ error) {
 	switch {
 	case to > r.read:
 		// Consumers skip older versions of a deleted key until a watermark has passed the deletion, so one has to come in between.
-		to = min(to, r.targetClosedTimestamp(r.namespace), r.rows.firstRegression(r.cfg.Clock.Now())-1)
-		err = r.advanceWatermark(ctx, to, all < to && !r.preview, b)
+		closed := min(to, r.wantedClosed())
+		to = min(r.settledUpTo(closed), r.rows.firstRegression(r.cfg.Clock.Now())-1)
+		err = r.advanceWatermark(ctx, to, closed, all < to && !r.preview, b)
 	case r.gap && r.allResponsive(now) && r.read >= r.watermark:
 		err = r.rereadSkipped(ctx, b)
 		again = err == nil
@@ -384,7 +368,7 @@ func (r *reader) stalled() string {
 	if r.sources == nil {
 		return ""
 	}
-	if r.since(r.watermark) < changelog.ClosedTimestampLag+2*slowNodeTimeout { // other failures may pass in a moment
+	if r.since(r.watermark) < changelog.MaxLag+2*slowNodeTimeout { // other failures may pass in a moment
 		for _, s := range r.byNode {
 			if s.failure == errDown {
 				return r.stallReason(r.neededAfter(), func(s *source) bool { return s.failure != errDown }, r.enough)

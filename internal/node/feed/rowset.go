@@ -106,7 +106,7 @@ func (s *rowSet) firstRegression(nowMillis int64) hlc.Timestamp {
 			switch order := row.Record.Written().Compare(newest.Record.Written()); {
 			case order > 0:
 				newest = row
-			case order < 0 && !newest.Record.IsLive(nowMillis) && newest.Time < changelog.Before(row.Time, changelog.ClosedTimestampLag):
+			case order < 0 && !newest.Record.IsLive(nowMillis) && newest.Time < changelog.Before(row.Time, changelog.MaxLag):
 				first = min(first, row.Time)
 			}
 		}

@@ -68,6 +68,7 @@ func TestClosingWaitsForApplies(t *testing.T) {
 
 func TestWatermarkNeedsEnoughLogs(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
+		c.stayOpen()
 		c.cut(1)
 		c.put("k", "1")
 		wrote := time.Now()
@@ -224,6 +225,7 @@ func TestLonelyWritesAreNotTold(t *testing.T) {
 	for name, set := range map[string]topology.NamespaceSettings{"ordinary": ordinary, "conditional": conditional} {
 		t.Run(name, func(t *testing.T) {
 			run(t, set, func(c *cluster) {
+				c.stayOpen()
 				s, rec := c.watch(&kvv1.WatchRequest{}), value("1", 0)
 				if set.Conditional != nil {
 					rec.Ledger = &record.Ledger{Written: rec.Version}
@@ -242,6 +244,7 @@ func TestLonelyWritesAreNotTold(t *testing.T) {
 func TestWritesThatAreDecidedLaterAreTold(t *testing.T) {
 	for overwritten, want := range map[bool]string{false: "", true: " k=2"} {
 		run(t, conditional, func(c *cluster) {
+			c.stayOpen()
 			prompt, ordered, rec := c.watch(&kvv1.WatchRequest{}), c.watch(c.all()), value("1", 0)
 			rec.Ledger = &record.Ledger{Written: rec.Version}
 			c.cut(1) // first, or a watch may see the write, and deliver it in time
@@ -303,6 +306,7 @@ func TestNewcomersGetLogs(t *testing.T) {
 // One replica has a write that nobody acknowledged, and its row is gone. The other two are replaced, and get the record from it.
 func TestSourcesThatDifferMakeARow(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
+		c.stayOpen()
 		c.must(c.send(1, firstHand, "k", value("1", 0)))
 		time.Sleep(2 * time.Minute)
 		s := c.watch(&kvv1.WatchRequest{})

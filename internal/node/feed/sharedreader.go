@@ -95,9 +95,9 @@ func (s *Service) forgetShared(t *sharedReader) {
 	}
 }
 
-// freshReader returns a reader that begins at the latest time that can be closed, wherever the logs begin.
+// freshReader returns a reader that begins at the latest time that every log closes, wherever the logs begin.
 func (s *Service) freshReader(o origin, ns *topology.Namespace, keys selection) *reader {
-	at := changelog.Before(s.targetClosedTimestamp(ns), changelog.MaxRound)
+	at := changelog.Before(s.assuredClosed(ns), changelog.MaxRound)
 	r := s.newReader(o, ns, keys, position{watermark: at, allRead: at})
 	r.fresh = true
 	return r

@@ -29,6 +29,8 @@ type source struct {
 	// from disk first, and through then becomes closed.
 	followCursor   uint64
 	unread, closed hlc.Timestamp
+	// wanted is what the log was asked to close when it closed that.
+	wanted hlc.Timestamp
 	// asked is when the call that is under way was sent, or zero. None is sent before next.
 	asked, next time.Time
 	failure     error

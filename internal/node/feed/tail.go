@@ -36,7 +36,7 @@ func (t *Tail) Next(ctx context.Context) (*replicav1.PullResponse, error) {
 		return nil, err
 	}
 	t.unordered = true
-	t.follow = t.follow || t.since(t.watermark) < changelog.ClosedTimestampLag+2*closeInterval
+	t.follow = t.follow || t.since(t.watermark) < changelog.MaxLag+2*closeInterval
 	b, err := t.next(ctx, time.Now().Add(closeInterval))
 	if _, lacking := errors.AsType[*gapError](err); lacking {
 		t.reader, t.lost = t.freshReader(t.origin, t.namespace, t.keys), true

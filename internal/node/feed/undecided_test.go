@@ -54,6 +54,7 @@ func TestASlowAcceptDecidesNothingThatAWatchHasPassed(t *testing.T) {
 // The new node of a slot and one other replica have a round, so the end of the move decides it.
 func TestTheEndOfAMoveDecidesNothingThatAWatchHasPassed(t *testing.T) {
 	run(t, conditional, func(c *cluster) {
+		c.stayOpen()
 		c.beginMove()
 		s := c.watch(c.all())
 		c.cut(2)
@@ -102,6 +103,7 @@ func TestLocksThatAreFarApart(t *testing.T) {
 // A watch at another node passes a write that it cannot see. It resumes at a shared reader that has placed the write before its token.
 func TestResumingAfterAWriteThatWasPlacedEarlier(t *testing.T) {
 	run(t, conditional, func(c *cluster) {
+		c.stayOpen()
 		shared, until := c.watch(c.all()), c.all()
 		until.UntilMs = uint64(time.Now().Add(time.Second).UnixMilli())
 		c.firstRound("k", putOne, 1)

@@ -21,7 +21,7 @@ import (
 
 const (
 	// maxAttachLag is how far behind a watch may be to try to attach to the shared reader.
-	maxAttachLag = changelog.ClosedTimestampLag + sharedRetention
+	maxAttachLag = changelog.MaxLag + sharedRetention
 	// maxFuture is how far ahead of this node's clock a watch may begin.
 	maxFuture = 10 * time.Second
 	// batchDelayPerWatch makes the watches of a busy shared reader wait for more changes, in proportion to their number. The cost is in the
@@ -109,12 +109,13 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 	}
 }
 
+func (w *watch) timeText(t hlc.Timestamp) string {
+	return time.UnixMilli(w.cfg.Clock.ForClients(t.Millis())).UTC().Format("Jan 2 15:04:05 MST")
+}
+
 func (w *watch) tooOld(gap *gapError) error {
-	text := func(t hlc.Timestamp) string {
-		return time.UnixMilli(w.cfg.Clock.ForClients(t.Millis())).UTC().Format("Jan 2 15:04:05 MST")
-	}
 	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonTokenTooOld,
-		"the log reaches back to %s, and the watch needs the changes since %s. Without --no-list, all present records are sent first", text(gap.begins), text(gap.needed)).
+		"the log reaches back to %s, and the watch needs the changes since %s. Without --no-list, all present records are sent first", w.timeText(gap.begins), w.timeText(gap.needed)).
 		With("begins_ms", w.cfg.Clock.ForClients(gap.begins.Millis()))
 }
 
@@ -138,6 +139,8 @@ func (w *watch) check(ctx context.Context) error {
 		return badField("token", "a watch begins at a token, at a time or with all records, and not at several of these")
 	case r.GetPeek() && (r.GetUntilMs() == 0 || !token && !timed):
 		return badField("peek", "a peek needs until_ms, and a token or a time at which it begins")
+	case r.GetUntilNow() && r.GetUntilMs() == 0:
+		return badField("until_now", "until_now needs until_ms")
 	case r.GetShare() >= max(1, r.GetShares()):
 		return badField("share", "there is no share %d of %d: the first has number 0", r.GetShare(), r.GetShares())
 	case timed && r.GetUntilMs() != 0 && r.GetUntilMs() < r.GetFromMs():

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -29,8 +30,8 @@ func TestAsItHappensAndInOrder(t *testing.T) {
 		c.put("user/1", "a", "other", "b", "user/2", "c", "user/1", "")
 		prompt.want(0, "user/1=a user/2=c user/1=deleted")
 		one.want(0, "user/2=c")
-		ordered.want(time.Second, "")
-		ordered.want(settle, "user/1=? other=? user/2=? user/1=deleted")
+		ordered.want(changelog.UsualLag-time.Millisecond, "")
+		ordered.want(changelog.UsualLag, "user/1=? other=? user/2=? user/1=deleted")
 		prompt.want(0, "")
 	})
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -43,13 +42,13 @@ func (r *reader) emitQuorumAcked(b *batch) {
 	r.rows.quorumAcked = nil
 }
 
-// advanceWatermark evaluates the rows up to a timestamp that enough logs have closed, and advances the watermark. partial says that some
-// logs have not closed it. It stops earlier if the late rows have too many values. After an error nothing has changed.
-func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial bool, b *batch) error {
+// advanceWatermark evaluates the rows up to a timestamp, and advances the watermark. Enough logs have closed that one or a later one. partial
+// says that some logs have not. It stops earlier if the late rows have too many values. After an error nothing has changed.
+func (r *reader) advanceWatermark(ctx context.Context, to, closed hlc.Timestamp, partial bool, b *batch) error {
 	if to <= r.read {
 		return nil
 	}
-	effects, late, err := r.effectsUpTo(ctx, to, partial)
+	effects, late, err := r.effectsUpTo(ctx, to, closed, partial)
 	if err == nil {
 		late, to, err = r.stillCurrent(ctx, late, to)
 	}
@@ -96,9 +95,8 @@ func (r *reader) advanceWatermark(ctx context.Context, to hlc.Timestamp, partial
 }
 
 // effectsUpTo returns the writes of the rows up to a time that have taken effect, and the writes of the late rows.
-func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp, partial bool) (effects, late []changelog.Effect, _ error) {
+func (r *reader) effectsUpTo(ctx context.Context, to, closed hlc.Timestamp, partial bool) (effects, late []changelog.Effect, _ error) {
 	var doubtful []*changelog.Evidence
-	gapless := r.gaplessUntil(to)
 	for _, rows := range r.rows.byKey {
 		if rows[0].Time > to {
 			continue
@@ -108,7 +106,9 @@ func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp, partial bool
 				late = append(late, effectsOf(row)...)
 			}
 		}
-		if gap := slices.IndexFunc(rows, func(row *changelog.Row) bool { return row.Time > gapless }); gap >= 0 && r.namespace.Conditional {
+		// Among rows that are not closed, a chain of rounds may lack a link although its end shows a majority: one log can have the rows
+		// of several slots.
+		if gap := slices.IndexFunc(rows, func(row *changelog.Row) bool { return row.Time > closed }); gap >= 0 && r.namespace.Conditional {
 			rows = rows[:gap]
 		}
 		e := changelog.Evidence{Rows: inTime(rows), UpTo: to, NowMillis: r.cfg.Clock.Now()}
@@ -121,16 +121,6 @@ func (r *reader) effectsUpTo(ctx context.Context, to hlc.Timestamp, partial bool
 		return r.resolveByRead(ctx, e.Rows[0], e, partial)
 	})
 	return append(effects, found...), late, err
-}
-
-// gaplessUntil returns up to when the reader has each round that a majority has logged before a later one, given a closed timestamp.
-// Beyond that, a chain of rounds may lack a link although its end shows a majority: one log can have the rows of several slots.
-func (r *reader) gaplessUntil(closed hlc.Timestamp) hlc.Timestamp {
-	if !r.namespace.Conditional || r.namespace.Cutover >= topology.Closing || !r.following() || !r.live() || r.stallReason(r.neededAfter(), r.answers, r.enough) != "" {
-		return closed
-	}
-	// Enough logs have sent all that they had when they closed, which was seconds after that timestamp.
-	return closed + hlc.At(changelog.ClosedTimestampLag.Milliseconds()/2)
 }
 
 func effectsOf(row *changelog.Row) (out []changelog.Effect) {

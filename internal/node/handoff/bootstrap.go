@@ -18,6 +18,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -56,6 +57,8 @@ type FillerConfig struct {
 	Log func(*topology.Namespace) (*storage.Log, error)
 	// Verify compares a place with a peer's, and returns when both hold the same.
 	Verify func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error
+	// Pacer is that of the node. Default: one that sees no clients.
+	Pacer *pace.Pacer
 }
 
 const (
@@ -81,6 +84,7 @@ type Filler struct {
 
 // NewFiller returns a filler. Run does the work.
 func NewFiller(cfg FillerConfig) *Filler {
+	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	cfg.Interval = cmp.Or(cfg.Interval, 300*time.Millisecond)
 	cfg.BytesPerSecond = cmp.Or(cfg.BytesPerSecond, 64<<20)
 	// Clients write to the vnode, too, so the store has to flush its memory for each file. Small files would cost
@@ -95,7 +99,7 @@ func NewFiller(cfg FillerConfig) *Filler {
 	f := &Filler{
 		cfg:      cfg,
 		throttle: newThrottle(cfg.BytesPerSecond, cfg.CommitDelay, cfg.Store.Disk.CommitDelay),
-		streams:  newStreamLimit(cfg.Cores, func() bool { return cfg.CommitDelay > 0 && cfg.Store.Disk.CommitDelay() > 0 }),
+		streams:  newStreamLimit(cfg.Cores, cfg.Pacer),
 		records:  counter("records_total", "Records that a node was filled with."),
 		bytes:    counter("bytes_total", "Bytes of the records that a node was filled with."),
 	}
@@ -123,7 +127,9 @@ func (f *Filler) Run(ctx context.Context) error {
 				return nil
 			}
 			f.cfg.Assignments.updateProgress(j.assignment, func(p *progress) { p.waitsFor = "" })
-			defer f.streams.enter(ctx, !j.old)()
+			if f.cfg.CommitDelay > 0 {
+				defer f.streams.enter(ctx, !j.old)()
+			}
 			if f.cfg.Fence.Topology() != t {
 				return nil // a newer topology may assign something else
 			}
@@ -325,6 +331,9 @@ func (f *Filler) fill(ctx context.Context, t *topology.Topology, j job) error {
 		}
 		if err == nil {
 			err = f.copyLogs(ctx, t, j, ns, sources)
+		}
+		if err == nil {
+			err = f.adoptPending(ctx, t, j, ns, sources)
 		}
 		if err != nil {
 			return err

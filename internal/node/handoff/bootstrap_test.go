@@ -207,3 +207,31 @@ func TestNewcomersOfConditionalNamespaces(t *testing.T) {
 		}
 	}
 }
+
+// unconfirmed are peers at which one key of each vnode is pending.
+type unconfirmed struct{ unfit }
+
+func (u unconfirmed) Go(node uint64, call *replicav1.Call, at time.Time, done func(*replicav1.Reply, error)) error {
+	if call.GetList().GetPending() {
+		go done(&replicav1.Reply{Result: &replicav1.Reply_List{List: &replicav1.ListResult{Entries: []*replicav1.Entry{{Key: []byte("locked")}}}}}, nil)
+		return nil
+	}
+	return u.unfit.Go(node, call, at, done)
+}
+
+// Once the sources have been replaced, only the new replicas can tell a snapshot that a key is pending.
+func TestNewcomersAdoptPendingKeys(t *testing.T) {
+	top := assignedIn(t, 10, 10)
+	top.Version, top.Namespaces[0].Conditional = topology.VersionSnapshots, true
+	var store *storage.Store
+	a, _ := fillingOf(t, top, unconfirmed{}, func(f *Filler) {
+		store = f.cfg.Store
+		f.cfg.Verify = func(context.Context, *topology.Topology, storage.Place, uint64) error { return nil }
+	})
+	soon(t, "filled", func() bool { return !slices.ContainsFunc(a.Fillings(), func(p Filling) bool { return !p.Complete }) })
+	for _, p := range a.Fillings() {
+		if keys := store.Pending.Of(top.Namespaces[0].ID, []uint32{p.Vnode}); len(keys) != 1 || string(keys[0]) != "locked" {
+			t.Errorf("in vnode %d, %q are pending", p.Vnode, keys)
+		}
+	}
+}

@@ -31,11 +31,11 @@ type hintBatch struct {
 	settled bool
 }
 
-// mustSettle reports whether a hint has the record of a Paxos round that a feed has to learn of. The hint could decide the round without
-// leaving its note in a log (rule 14 of the feed), or without the rows that its head has left out (rule 17 of partitions).
+// mustSettle reports whether a hint has the record of a Paxos round. The hint could decide the round without what its accept brings: its note
+// for a log (rule 14 of the feed), the rows that its head has left out (rule 17 of partitions), and its parent (rule 5 of snapshots).
 func mustSettle(t *topology.Topology, h storage.Hint) bool {
 	ns := t.NamespaceByID(h.Namespace)
-	return t.OnlyAcceptsDecide(ns) && !ns.IsRow(h.Key) && !mutant.On("feed-hint-decides")
+	return ns != nil && ns.Conditional && !ns.IsRow(h.Key) && !mutant.On("feed-hint-decides")
 }
 
 // settleCredit stands in for the credit of a target whose keys are settled.

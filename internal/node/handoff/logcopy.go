@@ -31,7 +31,7 @@ func (f *Filler) copyLogs(ctx context.Context, t *topology.Topology, j job, ns *
 		begins = log.Begins(j.Vnode)
 	}
 	for _, source := range sources {
-		theirs, err := f.copyLog(ctx, t, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, source, log)
+		theirs, err := f.copyLog(ctx, t, j, storage.Place{Namespace: ns.ID, Vnode: j.Vnode}, source, log)
 		if err != nil {
 			return fmt.Errorf("copy the log of %s: %w", t.NodeName(source), err)
 		}
@@ -47,27 +47,27 @@ const logCopyAhead = time.Second
 //
 // It must not follow the end of the log, which clients may extend faster than it copies. So it stops at a time just ahead of the present.
 // The source has rows beyond that time only if a clock is wrong. They are copied first, before the present reaches them.
-func (f *Filler) copyLog(ctx context.Context, t *topology.Topology, place storage.Place, source uint64, into *storage.Log) (begins hlc.Timestamp, _ error) {
+func (f *Filler) copyLog(ctx context.Context, t *topology.Topology, j job, place storage.Place, source uint64, into *storage.Log) (begins hlc.Timestamp, _ error) {
 	end := hlc.At(f.cfg.Now().Millis() + logCopyAhead.Milliseconds())
 	if mutant.On("log-copy-chases-its-end") {
 		end = hlc.Max - 1
 	}
-	laterBegins, err := f.copyRows(ctx, t, place, source, into, end, hlc.Max)
+	laterBegins, err := f.copyRows(ctx, t, j, place, source, into, end, hlc.Max)
 	if err != nil {
 		return 0, err
 	}
-	begins, err = f.copyRows(ctx, t, place, source, into, 0, end)
+	begins, err = f.copyRows(ctx, t, j, place, source, into, 0, end)
 	return max(begins, laterBegins), err
 }
 
 // copyRows copies the rows of one source with times in (after, until], and returns after when the source has all rows.
-func (f *Filler) copyRows(ctx context.Context, t *topology.Topology, place storage.Place, source uint64, into *storage.Log, after, until hlc.Timestamp) (begins hlc.Timestamp, _ error) {
+func (f *Filler) copyRows(ctx context.Context, t *topology.Topology, j job, place storage.Place, source uint64, into *storage.Log, after, until hlc.Timestamp) (begins hlc.Timestamp, _ error) {
 	for !f.cfg.Store.Disk.Short() { // else the space is for records
 		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Changes{Changes: &replicav1.Changes{
 			Namespace: place.Namespace, Vnodes: []uint32{place.Vnode}, After: uint64(after), Until: uint64(until), LimitBytes: batchBytes,
 		}}})
 		if err == nil {
-			err = f.storeRows(ctx, into, reply.GetChanges().GetRows())
+			err = f.storeRows(ctx, j, into, reply.GetChanges().GetRows())
 		}
 		if err != nil {
 			return 0, err
@@ -82,7 +82,7 @@ func (f *Filler) copyRows(ctx context.Context, t *topology.Topology, place stora
 	return f.cfg.Now(), nil
 }
 
-func (f *Filler) storeRows(ctx context.Context, log *storage.Log, page []*replicav1.Row) (err error) {
+func (f *Filler) storeRows(ctx context.Context, j job, log *storage.Log, page []*replicav1.Row) (err error) {
 	if len(page) == 0 || mutant.On("feed-copy") {
 		return nil
 	}
@@ -93,7 +93,7 @@ func (f *Filler) storeRows(ctx context.Context, log *storage.Log, page []*replic
 		}
 		size += len(r.GetKey()) + len(r.GetContent())
 	}
-	if err := f.waitToStore(ctx, size); err != nil {
+	if err := f.waitToStore(ctx, j, size); err != nil {
 		return err
 	}
 	return log.Add(rows)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
@@ -136,7 +135,7 @@ func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error
 	s.streams.noteLarge()
 	entries, s.held = s.held, nil
 	n, size := batch(entries, math.MaxInt)
-	if err := s.waitToStore(ctx, size-s.unpaced); err != nil {
+	if err := s.waitToStore(ctx, s.job, size-s.unpaced); err != nil {
 		return localError{err}
 	}
 	s.unpaced = 0
@@ -180,15 +179,12 @@ func (s *vnodeStream) finish(ctx context.Context, all bool) error {
 }
 
 // waitToStore waits until size bytes may be stored: at the configured rate, more slowly on a busy node, and not at all while
-// the disk is full.
-func (f *Filler) waitToStore(ctx context.Context, size int) error {
-	for f.cfg.Store.Disk.RefusesRecords() != "" {
-		pause(ctx, time.Second)
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
+// the disk is low on space.
+func (f *Filler) waitToStore(ctx context.Context, j job, size int) error {
+	if err := f.throttle.wait(ctx, int(float64(size)/max(0.1, 1-f.cfg.Load()))); err != nil {
+		return err
 	}
-	return f.throttle.wait(ctx, int(float64(size)/max(0.1, 1-f.cfg.Load())))
+	return f.awaitSpace(ctx, j)
 }
 
 // pull joins the records of a source that differ from the local ones, page by page.
@@ -268,7 +264,7 @@ func differing(store *storage.Store, p storage.Place, headers []*replicav1.Entry
 func (f *Filler) join(ctx context.Context, t *topology.Topology, j job, ns *topology.Namespace, entries []*replicav1.Entry) error {
 	for len(entries) > 0 {
 		n, size := batch(entries, batchBytes)
-		if err := f.waitToStore(ctx, size); err != nil {
+		if err := f.waitToStore(ctx, j, size); err != nil {
 			return localError{err}
 		}
 		if err := f.apply(ctx, t, j, ns, entries[:n]); err != nil {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 )
 
 const (
@@ -106,27 +108,27 @@ const (
 	largeFor = 5 * time.Second
 )
 
-// streamLimit bounds how many large vnodes are filled at a time while clients write. The throttle only bounds the mean rate of what is
+// streamLimit bounds how many large vnodes are filled at a time while the node has clients. The throttle only bounds the mean rate of what is
 // stored. But each vnode is also scanned and hashed, in bursts, and where those of several coincide, requests find no free core. Small vnodes
 // mostly wait for round trips, so they are not limited.
 type streamLimit struct {
-	running      chan struct{}
-	clientsWrite func() bool
-	largeAt      atomic.Pointer[time.Time]
+	running chan struct{}
+	pacer   *pace.Pacer
+	largeAt atomic.Pointer[time.Time]
 }
 
-func newStreamLimit(cores float64, clientsWrite func() bool) *streamLimit {
-	return &streamLimit{running: make(chan struct{}, max(int(cores/coresPerStream), 1)), clientsWrite: clientsWrite}
+func newStreamLimit(cores float64, pacer *pace.Pacer) *streamLimit {
+	return &streamLimit{running: make(chan struct{}, max(int(cores/coresPerStream), 1)), pacer: pacer}
 }
 
 // noteLarge notes that a page of a large vnode has arrived.
 func (l *streamLimit) noteLarge() { l.largeAt.Store(new(time.Now())) }
 
-// enter waits until a vnode may be filled. The caller must call leave. Unless it is urgent, leave keeps the turn for as long
-// again: clients then have the cores to themselves half of the time.
+// enter waits until a vnode may be filled. The caller must call leave. Unless it is urgent, leave keeps the turn while the move
+// rests: clients then have the cores to themselves.
 func (l *streamLimit) enter(ctx context.Context, urgent bool) (leave func()) {
 	for {
-		if at := l.largeAt.Load(); at == nil || time.Since(*at) >= largeFor || !l.clientsWrite() {
+		if at := l.largeAt.Load(); at == nil || time.Since(*at) >= largeFor || !l.pacer.HasClients() {
 			return func() {}
 		}
 		select {
@@ -134,7 +136,7 @@ func (l *streamLimit) enter(ctx context.Context, urgent bool) (leave func()) {
 			began := time.Now()
 			return func() {
 				if !urgent {
-					rest := min(time.Since(began), largeFor)
+					rest := l.pacer.Rest(pace.Move, time.Since(began))
 					l.largeAt.Store(new(l.largeAt.Load().Add(rest)))
 					pause(ctx, rest)
 				}

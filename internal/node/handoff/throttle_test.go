@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 )
 
 // Records are stored at the configured rate. While commits take too long it falls, down to the lowest rate, and
@@ -93,7 +95,11 @@ func TestLargeVnodesTakeTurnsWhileClientsWrite(t *testing.T) {
 		"a source hangs": {2, true, true, true, time.Minute, time.Minute + largeFor},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			l, began := newStreamLimit(c.cores, func() bool { return c.clients }), time.Now()
+			pacer := new(pace.Pacer)
+			if c.clients {
+				pacer.NotePeer(time.Now().Add(time.Hour))
+			}
+			l, began := newStreamLimit(c.cores, pacer), time.Now()
 			if c.large {
 				l.noteLarge()
 			}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 )
@@ -21,8 +22,6 @@ import (
 const (
 	// interval is the least pause between two passes over all places.
 	interval = 5 * time.Second
-	// restFactor says how long the monitor rests after it has measured a place: this many times as long as that took.
-	restFactor = 49
 	// keptPerPlace is how many partitions are remembered of a place, besides those that are large.
 	keptPerPlace = 10
 	// maxReadBytes is after how many bytes no further leaf is read that has several partitions.
@@ -39,6 +38,8 @@ type Config struct {
 	Topology func() *topology.Topology
 	Logger   *slog.Logger
 	Metrics  prometheus.Registerer
+	// Pacer is that of the node. Default: one that sees no clients.
+	Pacer *pace.Pacer
 }
 
 // Size is about how much this node holds of a partition.
@@ -64,6 +65,7 @@ type measurement struct {
 
 // New returns a monitor. Run does the work.
 func New(cfg Config) *Monitor {
+	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	m := &Monitor{cfg: cfg}
 	gauge := func(name, help string, value func() float64) {
 		cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "kvasir", Subsystem: "partition", Name: name, Help: help}, value))
@@ -125,7 +127,7 @@ func (m *Monitor) Large() map[uint32]uint64 {
 
 // Run measures until ctx ends.
 func (m *Monitor) Run(ctx context.Context) {
-	for chans.Await(ctx, time.After(interval)) {
+	for chans.Await(ctx, time.After(pace.Interval(interval, len(m.cfg.Topology().Namespaces)))) {
 		if err := m.Measure(ctx); err != nil && ctx.Err() == nil {
 			m.cfg.Logger.Warn("cannot measure partitions", "err", err)
 		}
@@ -146,7 +148,7 @@ func (m *Monitor) Measure(ctx context.Context) (err error) {
 		if ns := t.NamespaceByID(p.Namespace); t.Holds(m.cfg.Self, p.Vnode, ns) && ctx.Err() == nil {
 			began := time.Now()
 			held[p], err = true, cmp.Or(m.measure(ctx, p, ns.Partition), err)
-			chans.Await(ctx, time.After(restFactor*time.Since(began)))
+			m.cfg.Pacer.Yield(ctx, pace.MeasurePartitions, time.Since(began), nil)
 		}
 	}
 	for p := range m.places.Range {

@@ -2,10 +2,12 @@ package peers
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/kvasirdb/kvasir/internal/core/slowness"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
@@ -18,6 +20,14 @@ type selfReports struct {
 	states map[uint64]adminv1.NodeStatus_State
 	// full are the nodes whose disks have no room for new values, or nil.
 	full map[uint64]bool
+	// low are the nodes whose disks are low on space.
+	low []uint64
+	// slow are the nodes whose disk or network is much slower than those of most nodes.
+	slow map[uint64]bool
+	// slowDisks has the levels of all disks that are slow.
+	slowDisks map[uint64]slowness.Level
+	// usualNetwork is the median level of the networks.
+	usualNetwork slowness.Level
 }
 
 // GossipName returns the name of a node in gossip.
@@ -115,10 +125,21 @@ func (p *Links) Full() map[uint64]bool {
 	return nil
 }
 
+// Low returns the nodes whose disks are low on space.
+func (p *Links) Low() []uint64 {
+	if r := p.reports.Load(); r != nil {
+		return r.low
+	}
+	return nil
+}
+
 // WatchGossip keeps the reports up to date until ctx ends.
 func (p *Links) WatchGossip(ctx context.Context) {
 	for g := p.Gossip.Load(); ; {
-		p.reports.Store(reportsOf(g.Members()))
+		next := reportsOf(g.Members())
+		if last := p.reports.Swap(next); last != nil && !maps.Equal(last.slow, next.slow) {
+			p.cfg.SlowChanged()
+		}
 		if !chans.Await(ctx, g.Changed()) {
 			return
 		}
@@ -127,13 +148,18 @@ func (p *Links) WatchGossip(ctx context.Context) {
 
 func reportsOf(members []gossip.Member) *selfReports {
 	r := &selfReports{states: make(map[uint64]adminv1.NodeStatus_State, len(members))}
+	nodes := make(map[uint64]gossip.Meta, len(members))
 	for _, m := range members {
 		digits, isNode := strings.CutPrefix(m.Name, gossipPrefix)
 		incarnation, err := strconv.ParseUint(digits, 10, 64)
 		if !m.Alive || !isNode || err != nil {
 			continue
 		}
+		nodes[incarnation] = m.Meta
 		r.states[incarnation] = adminv1.NodeStatus_State(m.Meta.State)
+		if m.Meta.Low {
+			r.low = append(r.low, incarnation)
+		}
 		if m.Meta.Full {
 			if r.full == nil {
 				r.full = map[uint64]bool{}
@@ -141,6 +167,7 @@ func reportsOf(members []gossip.Member) *selfReports {
 			r.full[incarnation] = true
 		}
 	}
+	r.findSlow(nodes)
 	return r
 }
 

@@ -3,6 +3,7 @@
 package peers
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"sync"
@@ -12,7 +13,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/kvasirdb/kvasir/internal/core/slowness"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -48,8 +51,12 @@ type Config struct {
 	// Cached answers a read of this node's own replica if it need not wait for anything. Otherwise it returns nil.
 	Cached func(*replicav1.Call) *replicav1.Reply
 	Health func(incarnation uint64) *topologyv1.NodeHealth // what an orchestrator reports, or nil
+	// SlowChanged is called when Slow has changed for some node.
+	SlowChanged func()
 	// Intercept, unless it is nil, wraps the sending of calls to other nodes.
 	Intercept func(Send) Send
+	// Pacer is that of the node. Default: one that sees no clients.
+	Pacer *pace.Pacer
 }
 
 // Send sends a call to a node; see rpc.Link.Go.
@@ -83,6 +90,7 @@ type Links struct {
 
 // New returns an empty set of links. Close must be called.
 func New(cfg Config) *Links {
+	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	p := &Links{cfg: cfg, ownReads: rpc.NewLoop(rpc.Replica, cfg.Pool, cfg.Handle), ownCalls: rpc.NewLoop(rpc.Replica, cfg.Pool, cfg.Handle)}
 	p.peers.Store(&map[uint64]*peer{})
 	if p.send = p.sendByLink; cfg.Intercept != nil {
@@ -98,7 +106,7 @@ const maxOffsetTrip = 100 * time.Millisecond
 // REQUIRES: p.mu is held.
 func (p *Links) connect(to *peer) *replicaLink {
 	cfg := p.cfg.Link
-	cfg.Address, cfg.Peer = to.address(), to.node.Name
+	cfg.Address, cfg.Peer, cfg.BusyPingInterval = to.address(), to.node.Name, slowness.Interval
 	target := to.node.Incarnation
 	cfg.Metadata = func() metadata.MD {
 		return metadata.Pairs(rpc.MDCluster, p.cfg.Cluster, mdTarget, strconv.FormatUint(target, 10),
@@ -150,6 +158,7 @@ func (p *Links) Go(node uint64, call *replicav1.Call, deadline time.Time, done f
 		}
 		return p.ownCalls.Go(call, deadline, done)
 	}
+	call.HasClients = p.cfg.Pacer.HasOwnClients()
 	return p.send(node, call, deadline, done)
 }
 

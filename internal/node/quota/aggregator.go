@@ -3,6 +3,7 @@ package quota
 import (
 	"context"
 	"maps"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -27,9 +28,8 @@ type Aggregator struct {
 		namespaces map[uint32]*reports
 		// since is from when on nodes have reported without a break, and last when one has.
 		since, last time.Time
-		// totals were computed at summed.
-		totals []*adminv1.NamespaceTotal
-		summed time.Time
+		// run identifies the time since then, and version counts the changes of totals within it.
+		run, version uint64
 	}
 }
 
@@ -37,6 +37,9 @@ type Aggregator struct {
 type reports struct {
 	vnodes map[uint32]dated[uint64]
 	ages   map[uint64]dated[ages]
+	// total is their sum, which got its value at version.
+	total   *adminv1.NamespaceTotal
+	version uint64
 }
 
 type dated[T any] struct {
@@ -51,13 +54,13 @@ func (a *Aggregator) ExchangeSizes(_ context.Context, r *adminv1.ExchangeSizesRe
 	m, now, t := &a.mu, time.Now(), a.topology()
 	complete := completeAfter * intervalOf(t)
 	if now.Sub(m.last) > complete {
-		m.namespaces, m.since = map[uint32]*reports{}, now
+		m.namespaces, m.since, m.run = map[uint32]*reports{}, now, rand.Uint64()|1
 	}
 	m.last = now
 	for _, sizes := range r.GetNamespaces() {
 		of := m.namespaces[sizes.GetNamespaceId()]
 		if of == nil {
-			of = &reports{map[uint32]dated[uint64]{}, map[uint64]dated[ages]{}}
+			of = &reports{vnodes: map[uint32]dated[uint64]{}, ages: map[uint64]dated[ages]{}}
 			m.namespaces[sizes.GetNamespaceId()] = of
 		}
 		for vnode, bytes := range sizes.GetVnodes() {
@@ -66,39 +69,63 @@ func (a *Aggregator) ExchangeSizes(_ context.Context, r *adminv1.ExchangeSizesRe
 		for _, vnode := range sizes.GetUnmeasured() {
 			of.vnodes[vnode] = dated[uint64]{of.vnodes[vnode].value, now}
 		}
-		of.ages[r.GetIncarnation()] = dated[ages]{agesOf(sizes.GetAges()), now}
+		delete(of.ages, r.GetIncarnation())
+		if len(sizes.GetAges()) > 0 {
+			of.ages[r.GetIncarnation()] = dated[ages]{agesOf(sizes.GetAges()), now}
+		}
+		a.sum(t, sizes.GetNamespaceId(), now)
 	}
+	response := &adminv1.ExchangeSizesResponse{Run: m.run}
 	if now.Sub(m.since) < complete {
-		return &adminv1.ExchangeSizesResponse{}, nil
+		return response, nil
 	}
-	if now.Sub(m.summed) >= minInterval/8 || len(t.Nodes) < 16 { // many nodes share the work
-		m.totals, m.summed = a.sum(t, now, complete), now
+	known := uint64(0)
+	if r.GetRun() == m.run {
+		known = r.GetVersion()
 	}
-	return &adminv1.ExchangeSizesResponse{Namespaces: m.totals}, nil
+	response.Version = m.version
+	if known == m.version {
+		return response, nil
+	}
+	for id, of := range m.namespaces {
+		if !hasLimit(t, id) {
+			delete(m.namespaces, id)
+		} else if of.version > known {
+			response.Namespaces = append(response.Namespaces, of.total)
+		}
+	}
+	return response, nil
 }
 
+func hasLimit(t *topology.Topology, namespace uint32) bool {
+	ns := t.NamespaceByID(namespace)
+	return ns != nil && ns.Limits.MaxBytes > 0
+}
+
+// sum computes the total of a namespace. A cutoff is good for one pass, so a total with a cutoff always counts as changed.
 // REQUIRES: a.mu is held.
-func (a *Aggregator) sum(t *topology.Topology, now time.Time, agesLast time.Duration) (totals []*adminv1.NamespaceTotal) {
-	for id, of := range a.mu.namespaces {
-		ns := t.NamespaceByID(id)
-		if ns == nil || ns.Limits.MaxBytes == 0 {
-			delete(a.mu.namespaces, id)
-			continue
-		}
-		maps.DeleteFunc(of.vnodes, func(_ uint32, d dated[uint64]) bool { return now.Sub(d.at) > sizesLast })
-		maps.DeleteFunc(of.ages, func(_ uint64, d dated[ages]) bool { return now.Sub(d.at) > agesLast })
-		total := &adminv1.NamespaceTotal{NamespaceId: id}
-		for _, d := range of.vnodes {
-			total.Bytes += d.value
-		}
-		if limit := ns.Limits.MaxBytes; ns.Limits.Evict && total.Bytes > limit {
-			var all ages
-			for _, d := range of.ages {
-				all = append(all, d.value...)
-			}
-			total.Cutoff = uint64(all.cutoff(total.Bytes - (limit - limit/freedParts)))
-		}
-		totals = append(totals, total)
+func (a *Aggregator) sum(t *topology.Topology, id uint32, now time.Time) {
+	if !hasLimit(t, id) {
+		delete(a.mu.namespaces, id)
+		return
 	}
-	return totals
+	of, limits := a.mu.namespaces[id], t.NamespaceByID(id).Limits
+	maps.DeleteFunc(of.vnodes, func(_ uint32, d dated[uint64]) bool { return now.Sub(d.at) > sizesLast })
+	maps.DeleteFunc(of.ages, func(_ uint64, d dated[ages]) bool { return now.Sub(d.at) > completeAfter*intervalOf(t) })
+	total := &adminv1.NamespaceTotal{NamespaceId: id}
+	for _, d := range of.vnodes {
+		total.Bytes += d.value
+	}
+	if limits.Evict && total.Bytes > limits.MaxBytes {
+		var all ages
+		for _, d := range of.ages {
+			all = append(all, d.value...)
+		}
+		total.Cutoff = uint64(all.cutoff(total.Bytes - (limits.MaxBytes - limits.MaxBytes/freedParts)))
+	}
+	if of.total == nil || of.total.GetBytes() != total.GetBytes() || total.GetCutoff() != 0 {
+		a.mu.version++
+		of.version = a.mu.version
+	}
+	of.total = total
 }

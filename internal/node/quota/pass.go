@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -22,9 +23,6 @@ import (
 const (
 	// Eviction frees one in freedParts of the limit. A pass reads all records, so that many bytes are read for each that is written.
 	freedParts = 8
-	// restFactor says how long the node rests after it has measured what has expired: this many times as long as that took. For a
-	// namespace near its limit it is shortRestFactor.
-	restFactor, shortRestFactor = 49, 9
 	// measureSlice is after how long a pass that evicts nothing lets another one have its turn.
 	measureSlice = time.Second
 	// failurePause follows a pass that has failed.
@@ -140,13 +138,13 @@ func (p *pass) run(ctx context.Context) {
 
 // rest keeps the node from measuring for expiries again for a while.
 func (p *pass) rest(ctx context.Context, took time.Duration) {
-	factor := time.Duration(restFactor)
+	job := pace.MeasureExpiry
 	if p.ns.Limits.Near(p.state.total.Load()) {
-		factor = shortRestFactor
+		job = pace.MeasureExpiryNearLimit
 	}
 	p.resting.Add(1)
 	defer p.resting.Add(-1)
-	chans.Await(ctx, time.After(factor*took))
+	p.cfg.Pacer.Yield(ctx, job, took, nil)
 }
 
 func (p *pass) read(ctx context.Context, place storage.Place) error {

@@ -3,8 +3,10 @@
 package quota
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,6 +19,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -27,6 +30,10 @@ const (
 	// minInterval is the time between two reports of a node. In a large cluster it is intervalPerNode for each, to spare the aggregator.
 	minInterval     = 250 * time.Millisecond
 	intervalPerNode = 2 * time.Millisecond
+	// refreshInterval is how often a node looks at all namespaces and reports them, whether they have changed or not.
+	refreshInterval = sizesLast / 3
+	// maxNewPasses bounds the passes that begin after one report. A node that starts has to measure all namespaces.
+	maxNewPasses = 256
 	// exchangeTimeout bounds a report.
 	exchangeTimeout = time.Second
 )
@@ -49,6 +56,8 @@ type Config struct {
 	NowMillis func() int64
 	Logger    *slog.Logger
 	Metrics   prometheus.Registerer
+	// Pacer is that of the node. Default: one that sees no clients.
+	Pacer *pace.Pacer
 }
 
 // Monitor is the part of one node. It is safe for concurrent use.
@@ -76,6 +85,7 @@ type namespace struct {
 
 // New returns a monitor. Run does the work.
 func New(cfg Config) *Monitor {
+	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	m := &Monitor{cfg: cfg}
 	m.Aggregator.topology = cfg.Topology
 	m.namespaces.Store(&map[uint32]*namespace{})
@@ -108,30 +118,110 @@ func (m *Monitor) Evicted(id uint32) uint64 {
 	return 0
 }
 
+// reporter is the state of Run.
+type reporter struct {
+	*Monitor
+	// due has the namespaces to look at next. Idle ones are not among them, so they cost nothing between two refreshes.
+	due map[uint32]bool
+	// refreshAt is when all namespaces are due. That also happens when the ring or alive changes.
+	refreshAt time.Time
+	followed  *topology.Topology
+	alive     []bool
+	// run and version are those of the aggregator's last response.
+	run, version uint64
+	passes       sync.WaitGroup
+}
+
 // Run reports and evicts until ctx ends.
 func (m *Monitor) Run(ctx context.Context) {
-	var passes sync.WaitGroup
-	defer passes.Wait()
-	var followed *topology.Topology
+	r := &reporter{Monitor: m, due: map[uint32]bool{}}
+	defer r.passes.Wait()
 	for pause := minInterval; chans.Await(ctx, time.After(pause)); {
 		t := m.cfg.Topology()
-		if t != followed {
+		if t != r.followed {
 			m.follow(t)
-			followed = t
+			r.noteTopology(t)
 		}
-		namespaces := *m.namespaces.Load()
-		if pause = intervalOf(t); len(namespaces) == 0 {
-			pause = time.Second
-			continue
-		}
-		cutoffs := m.exchange(ctx, t, namespaces)
-		for id, n := range namespaces {
-			m.logChange(t.NamespaceByID(id), n)
-			if p := m.nextPass(t, t.NamespaceByID(id), n, cutoffs[id]); p != nil {
-				passes.Go(func() { p.run(ctx) })
-			}
+		pause = time.Second
+		if len(*m.namespaces.Load()) > 0 {
+			pause = intervalOf(t)
+			r.step(ctx, t)
 		}
 	}
+}
+
+// noteTopology makes the namespaces due that a new topology affects.
+func (r *reporter) noteTopology(t *topology.Topology) {
+	before := r.followed
+	r.followed = t
+	if before == nil || slices.ContainsFunc(t.Ring, func(v topology.Vnode) bool { return v.ChangedEpoch > before.Epoch }) {
+		r.refreshAt = time.Time{}
+		return
+	}
+	for i := range t.Namespaces {
+		ns := &t.Namespaces[i]
+		if was := before.NamespaceByID(ns.ID); was == nil || was.Limits != ns.Limits || was.ChangedEpoch != ns.ChangedEpoch {
+			r.due[ns.ID] = true
+		}
+	}
+}
+
+// step reports the namespaces that are due, and begins the passes that these need.
+func (r *reporter) step(ctx context.Context, t *topology.Topology) {
+	due := r.takeDue(t)
+	cutoffs := map[uint32]hlc.Timestamp{}
+	for _, total := range r.exchange(ctx, t, due) {
+		id := total.GetNamespaceId()
+		if n := (*r.namespaces.Load())[id]; n != nil {
+			n.total.Store(total.GetBytes())
+			cutoffs[id], due[id] = hlc.Timestamp(total.GetCutoff()), n
+		}
+	}
+	begun := 0
+	for id, n := range due {
+		ns := t.NamespaceByID(id)
+		r.logChange(ns, n)
+		if begun < maxNewPasses || cutoffs[id] != 0 {
+			if p := r.nextPass(t, ns, n, cutoffs[id]); p != nil {
+				begun++
+				r.passes.Go(func() { p.run(ctx) })
+			}
+		}
+		if begun >= maxNewPasses || r.restless(t, ns, n) {
+			r.due[id] = true
+		}
+	}
+}
+
+// takeDue returns the namespaces to look at now.
+func (r *reporter) takeDue(t *topology.Topology) map[uint32]*namespace {
+	all := *r.namespaces.Load()
+	for id := range r.cfg.Store.Sizes.TakeChanged {
+		r.due[id] = true
+	}
+	defer clear(r.due)
+	alive := topology.Convert(t.Nodes, func(n topology.Node) bool { return r.cfg.Alive(n.Incarnation) })
+	if !slices.Equal(alive, r.alive) || !time.Now().Before(r.refreshAt) {
+		r.alive, r.refreshAt = alive, time.Now().Add(refreshInterval)
+		return maps.Clone(all)
+	}
+	due := make(map[uint32]*namespace, len(r.due))
+	for id := range r.due {
+		if n := all[id]; n != nil {
+			due[id] = n
+		}
+	}
+	return due
+}
+
+// restless reports whether a namespace may need a report or a pass before the next refresh, even if nothing is written.
+func (r *reporter) restless(t *topology.Topology, ns *topology.Namespace, n *namespace) bool {
+	if n.busy.Load() || (ns.Limits.Evict && n.ages.Load() != nil) {
+		return true
+	}
+	refreshMillis := r.cfg.NowMillis() + refreshInterval.Milliseconds()
+	_, first := r.places(t, ns)
+	return slices.ContainsFunc(first, func(p storage.Place) bool { return r.cfg.Store.Sizes.Of(p).ExpiresAt <= refreshMillis })
 }
 
 // follow has the store count the namespaces that have a limit in a topology.
@@ -150,7 +240,12 @@ func (m *Monitor) follow(t *topology.Topology) {
 
 // places returns those of a namespace that this node serves reads of, and those among them whose first live replica it is.
 func (m *Monitor) places(t *topology.Topology, ns *topology.Namespace) (held, first []storage.Place) {
-	for v := range uint32(len(t.Ring)) {
+	from, to := uint32(0), uint32(len(t.Ring))
+	if _, onePartition := ns.Partition.OfAll(nil); onePartition && t.Formed() {
+		from = t.VnodeOf(ns, nil)
+		to = from + 1
+	}
+	for v := from; v < to; v++ {
 		ahead := false
 		for _, s := range t.Slots(v, ns.N) {
 			if p := (storage.Place{Namespace: ns.ID, Vnode: v}); s.Read == m.cfg.Self {
@@ -165,13 +260,17 @@ func (m *Monitor) places(t *topology.Topology, ns *topology.Namespace) (held, fi
 	return held, first
 }
 
-// exchange reports to the aggregator, takes over its totals, and returns its cutoffs. If that fails, the totals stay as they are.
-func (m *Monitor) exchange(ctx context.Context, t *topology.Topology, namespaces map[uint32]*namespace) map[uint32]hlc.Timestamp {
-	request := &adminv1.ExchangeSizesRequest{Incarnation: m.cfg.Self}
+// exchange reports some namespaces to the aggregator, and returns the totals that have changed. If that fails, it returns none.
+func (r *reporter) exchange(ctx context.Context, t *topology.Topology, namespaces map[uint32]*namespace) []*adminv1.NamespaceTotal {
+	m := r.Monitor
+	request := &adminv1.ExchangeSizesRequest{Incarnation: m.cfg.Self, Run: r.run, Version: r.version}
 	for id, n := range namespaces {
-		sizes := &adminv1.NamespaceSizes{NamespaceId: id, Vnodes: map[uint32]uint64{}}
 		_, first := m.places(t, t.NamespaceByID(id))
-		if a := n.ages.Load(); a != nil && len(first) > 0 { // first, since the ages after a pass with the sizes before it would evict twice
+		if len(first) == 0 {
+			continue
+		}
+		sizes := &adminv1.NamespaceSizes{NamespaceId: id, Vnodes: map[uint32]uint64{}}
+		if a := n.ages.Load(); a != nil { // first, since the ages after a pass with the sizes before it would evict twice
 			sizes.Ages = a.proto()
 		}
 		for _, p := range first {
@@ -195,14 +294,11 @@ func (m *Monitor) exchange(ctx context.Context, t *topology.Topology, namespaces
 	default:
 		response, _ = adminv1.NewQuotaServiceClient(m.cfg.Conn(t.Nodes[i].Incarnation)).ExchangeSizes(ctx, request)
 	}
-	cutoffs := map[uint32]hlc.Timestamp{}
-	for _, total := range response.GetNamespaces() {
-		if n := namespaces[total.GetNamespaceId()]; n != nil {
-			n.total.Store(total.GetBytes())
-			cutoffs[total.GetNamespaceId()] = hlc.Timestamp(total.GetCutoff())
-		}
+	if response.GetRun() == 0 || response.GetRun() != r.run { // the aggregator may lack earlier reports
+		r.refreshAt = time.Time{}
 	}
-	return cutoffs
+	r.run, r.version = response.GetRun(), response.GetVersion()
+	return response.GetNamespaces()
 }
 
 // logChange logs when a namespace has become full, and when it has room again. One that stays near its limit may do so all the time, so

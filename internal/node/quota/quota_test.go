@@ -1,6 +1,7 @@
 package quota
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"testing"
 	"testing/synctest"
@@ -54,5 +55,39 @@ func TestAggregator(t *testing.T) {
 		want("one has stopped, and one measures", report(3, &adminv1.NamespaceSizes{Unmeasured: []uint32{1}}), 250, 0)
 		top.Namespaces[0].Limits.Evict = false
 		want("no eviction", report(1, &adminv1.NamespaceSizes{Vnodes: map[uint32]uint64{0: 5000}, Ages: first.Ages}), 5250, 0)
+	})
+}
+
+func TestTheAggregatorRepeatsNoTotal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		top := &topology.Topology{}
+		request := &adminv1.ExchangeSizesRequest{Incarnation: 1}
+		for id := range uint32(100) {
+			top.AddNamespace(topology.Namespace{ID: id + 1, Name: fmt.Sprint("n", id), Limits: topology.Limits{MaxBytes: 800}})
+			request.Namespaces = append(request.Namespaces, &adminv1.NamespaceSizes{NamespaceId: id + 1, Vnodes: map[uint32]uint64{0: 5}})
+		}
+		a := &Aggregator{topology: func() *topology.Topology { return top }}
+		totals := func(rounds int) (count int) {
+			for range rounds {
+				time.Sleep(minInterval)
+				r, _ := a.ExchangeSizes(t.Context(), request)
+				request = &adminv1.ExchangeSizesRequest{Incarnation: 1, Run: r.GetRun(), Version: r.GetVersion()}
+				count += len(r.GetNamespaces())
+			}
+			return count
+		}
+		if got := totals(20); got != 100 {
+			t.Errorf("%d totals for 100 namespaces", got)
+		}
+		request.Namespaces = []*adminv1.NamespaceSizes{{NamespaceId: 1, Vnodes: map[uint32]uint64{0: 5}}, {NamespaceId: 2, Vnodes: map[uint32]uint64{0: 6}}}
+		if got := totals(20); got != 1 {
+			t.Errorf("%d totals after one change", got)
+		}
+		run := request.GetRun()
+		time.Sleep(time.Minute)
+		totals(1)
+		if request.GetRun() == run {
+			t.Error("the aggregator has forgotten its reports, and does not say so")
+		}
 	})
 }

@@ -52,7 +52,7 @@ func (f *frame) apply() {
 		for groups = groups[1:]; len(groups) > 0 && groups[0].delay == g.delay; groups = groups[1:] {
 			g.calls, g.records = append(slices.Clip(g.calls), groups[0].calls...), g.records+groups[0].records
 		}
-		f.applyGroup(g, began)
+		f.applyAfterHolds(g, began)
 	}
 }
 
@@ -77,8 +77,8 @@ func byNamespace(calls []*replicav1.Call) (groups []writeGroup, bytes int) {
 	return groups, bytes
 }
 
-// applyGroup makes one commit of writes that have waited since began.
-func (f *frame) applyGroup(g writeGroup, began time.Time) {
+// applyGroup makes one commit of writes that have waited since began. It ends applying.
+func (f *frame) applyGroup(g writeGroup, began time.Time, applying storage.Applying) {
 	bulk := g.records >= bulkRecords*len(g.calls)
 	buffer := f.borrowWrites(g.records)
 	defer f.returnWrites(buffer)
@@ -86,8 +86,6 @@ func (f *frame) applyGroup(g writeGroup, began time.Time) {
 	var hints []storage.Hint
 	var lost []storage.Place
 	var newest hlc.Timestamp
-	// A promise that is made from here on waits until the records are visible.
-	applying := f.cfg.Store.GC.BeginApply()
 	accepted := g.calls[:0]
 	var ends []int // of the records of accepted calls in writes
 	for _, c := range g.calls {
@@ -236,6 +234,7 @@ func (f *frame) accept(writes []storage.Write, c *replicav1.Call, bulk bool) (_ 
 			ReadAt: hlc.Timestamp(op.GetReadAt()), Certificate: hlc.Timestamp(op.GetCertificate()), Bulk: uncached(ns, e.GetKey(), bulk),
 			NoBallot: ns.IsRow(e.GetKey()), Reclaims: op.GetReclaims(),
 		}
+		f.track(&w, ns, op)
 		if w.FirstHand && rec.Kind == record.Value && f.partitionFull(ns, w.Vnode, e.GetKey()) {
 			return writes, 0, ErrPartitionFull()
 		}

@@ -61,7 +61,12 @@ func (f *frame) addRows(w *storage.Write, ns *topology.Namespace, op *replicav1.
 
 // placeRow checks the time of a row against the closed timestamp, and moves a late row to the present.
 func (f *frame) placeRow(w *storage.Write, row *changelog.Row) error {
-	closed := f.cfg.Store.Logs.Of(w.Namespace).Closed()
+	log := f.cfg.Store.Logs.Of(w.Namespace)
+	closed, arrived := log.Closed(), hlc.At(f.cfg.Clock.Now())
+	isRecent := row.Time > changelog.Before(arrived, changelog.MaxLag) && !row.Restored
+	if log != nil && (isRecent || !w.IfNew) {
+		log.Delays.Note(row.Time, arrived)
+	}
 	switch {
 	case !w.IfNew && row.Time > closed:
 		return nil
@@ -71,7 +76,7 @@ func (f *frame) placeRow(w *storage.Write, row *changelog.Row) error {
 			f.topology.NodeName(f.cfg.Self), closed, row.Time)
 		e.Promise = uint64(closed)
 		return e
-	case row.Time > max(closed, changelog.Before(hlc.At(f.cfg.Clock.Now()), changelog.ClosedTimestampLag)) && !row.Restored:
+	case row.Time > closed && isRecent:
 		return nil
 	case mutant.On("feed-late"):
 		w.Rows = nil
@@ -99,13 +104,8 @@ func (r *Replica) Log(ns *topology.Namespace) (*storage.Log, error) {
 	return log, log.Begin(ns.Feed.Since, r.cfg.Clock.Last())
 }
 
-const (
-	// maxChangesWait bounds how long a call waits for rows.
-	maxChangesWait = time.Second
-	// closingSkew is how much further a replica closes than its own clock suggests. A reader whose clock is wrong must not make it
-	// refuse all writes.
-	closingSkew = time.Second
-)
+// maxChangesWait bounds how long a call waits for rows.
+const maxChangesWait = time.Second
 
 func awaitsRows(c *replicav1.Call) bool { return c.GetChanges().GetWaitMs() > 0 }
 
@@ -150,11 +150,12 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 			return nil, err
 		}
 	}
-	leastLag := changelog.ClosedTimestampLag - closingSkew
+	now := hlc.At(f.cfg.Clock.Now())
+	leastLag := log.Delays.LeastLag(now)
 	if ns.Cutover >= topology.Closing {
-		leastLag = changelog.CutoverLag / 4
+		leastLag = changelog.UsualLag / 4
 	}
-	closed := min(hlc.Timestamp(op.GetClose()), changelog.Before(hlc.At(f.cfg.Clock.Now()), leastLag))
+	closed := min(hlc.Timestamp(op.GetClose()), max(changelog.Before(now, leastLag), log.Closed()))
 	if err := log.Close(closed); err != nil {
 		return nil, err
 	}

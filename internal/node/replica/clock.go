@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -19,8 +18,6 @@ import (
 
 // Limits of clocks, in milliseconds.
 const (
-	// reserveAhead is how far ahead timestamps are reserved on disk.
-	reserveAhead = 100
 	// MaxFirstHandAhead is how far a first-hand write or a client's timestamp may be ahead
 	// of the wall clock.
 	MaxFirstHandAhead = 500
@@ -50,20 +47,15 @@ const (
 // Its time is that of the wall clock, except after the wall clocks of the cluster were set back: see Follow. Peers
 // compare the wall clocks themselves.
 type Clock struct {
-	wall    func() int64
-	reserve func(hlc.Timestamp) error
-	logger  *slog.Logger
+	wall   func() int64
+	logger *slog.Logger
 	// began and wallBegan are when the clock was made, by the monotonic clock and by the wall clock.
 	began     time.Time
 	wallBegan int64
 
-	slew     atomic.Pointer[hlc.Slew]
-	hlc      hlc.Clock
-	reserved atomic.Uint64
-	extend   chan struct{} // is signalled when the reservation runs out soon
-	mu       struct {
-		sync.Mutex // held while a reservation is written
-	}
+	slew atomic.Pointer[hlc.Slew]
+	hlc  hlc.Clock
+	reservation
 	peers struct {
 		sync.Mutex
 		samples map[uint64]driftSample
@@ -91,28 +83,14 @@ type median struct {
 // returns milliseconds since 1970; reserve returns when a timestamp is durable.
 // Run must be called.
 func NewClock(wall func() int64, reserved hlc.Timestamp, reserve func(hlc.Timestamp) error, logger *slog.Logger) *Clock {
-	c := &Clock{wall: wall, reserve: reserve, logger: logger, extend: make(chan struct{}, 1), began: time.Now(), wallBegan: wall()}
+	c := &Clock{wall: wall, logger: logger, began: time.Now(), wallBegan: wall()}
 	c.peers.samples = map[uint64]driftSample{}
 	c.slew.Store(&hlc.Slew{})
 	c.median.Store(&median{})
 	c.witnesses.Store(&median{})
 	c.hlc.Observe(reserved)
-	c.reserved.Store(uint64(reserved))
+	c.reservation.init(reserved, reserve)
 	return c
-}
-
-// Run extends the reservation before it runs out, until ctx ends or the disk fails.
-func (c *Clock) Run(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-c.extend:
-			if err := c.extendTo(hlc.At(c.Now() + reserveAhead/2)); err != nil {
-				return err
-			}
-		}
-	}
 }
 
 // Wall returns the wall clock, in milliseconds since 1970.
@@ -167,42 +145,11 @@ func (c *Clock) ObserveTimestamp(ts hlc.Timestamp) error {
 	return c.cover(ts)
 }
 
-// Covers reports whether ts is reserved already, so that Join does not wait.
-func (c *Clock) Covers(ts hlc.Timestamp) bool { return ts <= hlc.Timestamp(c.reserved.Load()) }
+// Advance moves the clock to a timestamp without reserving that. The caller must not reveal the timestamp before ObserveTimestamp has returned.
+func (c *Clock) Advance(ts hlc.Timestamp) { c.hlc.Observe(ts) }
 
 // Passed reports whether the clock is past ts, and Join would change nothing.
 func (c *Clock) Passed(ts hlc.Timestamp) bool { return ts <= c.hlc.Last() && c.Covers(ts) }
-
-// cover returns when ts is reserved.
-func (c *Clock) cover(ts hlc.Timestamp) error {
-	reserved := hlc.Timestamp(c.reserved.Load())
-	if reserved.Millis()-ts.Millis() < reserveAhead/2 && !mutant.On("clock-not-durable") {
-		select {
-		case c.extend <- struct{}{}:
-		default:
-		}
-	}
-	if ts <= reserved || mutant.On("clock-not-durable") {
-		return nil
-	}
-	return c.extendTo(ts)
-}
-
-// extendTo reserves ts, and as much more as it may. So one write to the disk serves all callers that wait for
-// it, each with a later timestamp.
-func (c *Clock) extendTo(ts hlc.Timestamp) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if ts <= hlc.Timestamp(c.reserved.Load()) {
-		return nil
-	}
-	want := hlc.At(c.Now() + reserveAhead)
-	if err := c.reserve(want); err != nil {
-		return fmt.Errorf("reserve clock: %w", err)
-	}
-	c.reserved.Store(uint64(want))
-	return nil
-}
 
 // CheckAhead refuses a timestamp that is too far ahead of the cluster's time by the wall clock, or of the peers' clocks if they agree that
 // this one is ahead. The peers then refuse the writes that this node coordinates. If its own replica accepted them,

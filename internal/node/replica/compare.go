@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -69,7 +70,9 @@ func (f *frame) list(c *replicav1.Call, op *replicav1.List) (*replicav1.Reply, e
 	l := lister{limit: atMost(int(op.GetLimit()), maxListRecords), limitBytes: atMost(int(op.GetLimitBytes()), maxListBytes)}
 	var err error
 	quarantines := f.cfg.Store.Quarantines.Version()
-	if len(op.GetKeys()) > 0 {
+	if op.GetPending() {
+		l.entries = topology.Convert(f.cfg.Store.Pending.Of(op.GetNamespace(), []uint32{op.GetVnode()}), func(key []byte) *replicav1.Entry { return &replicav1.Entry{Key: key} })
+	} else if len(op.GetKeys()) > 0 {
 		err = l.named(f.cfg.Store, op)
 	} else {
 		err = f.cfg.Store.Scan(op.GetNamespace(), []uint32{op.GetVnode()}, op.GetStart(), op.GetEnd(), func(_ uint32, key, rec []byte) bool {

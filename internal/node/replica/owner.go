@@ -34,9 +34,6 @@ func (f *frame) check(c *replicav1.Call, namespace uint32, vnode uint32, want ac
 	if f.cfg.Window != nil && (c.GetRead() != nil || c.GetApply().GetSource() == replicav1.Source_SOURCE_FIRST_HAND) {
 		f.cfg.Window.Note(ns)
 	}
-	if c.GetRead() != nil && ns.CopierTerm == 0 {
-		f.clientReads.Add(1)
-	}
 	changed := max(ns.ChangedEpoch, t.Ring[vnode].ChangedEpoch)
 	if mutant.On("not-owner-accepted") {
 		changed = ns.ChangedEpoch

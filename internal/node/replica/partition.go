@@ -81,6 +81,7 @@ func (f *frame) getOrNil(op *replicav1.Read, key []byte) ([]byte, error) {
 	if errors.Is(err, storage.ErrNotFound) {
 		return nil, nil
 	}
+	f.readMemory.note(op.GetNamespace(), len(rec)) // the reply may have little of a large head
 	return rec, err
 }
 
@@ -139,6 +140,7 @@ func (r *rowRead) answer(encoded []byte, get func(key []byte) ([]byte, error)) (
 		return nil, kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "the head of the partition and the rows do not fit into one reply").With(LargeHead, true)
 	}
 	r.digest.Write(r.page.Last)
+	r.carried = nil // the reply points into r, and must not keep the whole head in memory
 	res.Rows, r.page.Digest, r.page.Promise = &r.page, r.digest.Sum64(), uint64(r.promise)
 	r.page.Full = r.partitionFull(r.topology.NamespaceByID(r.place.Namespace), r.place.Vnode, r.op.GetKey())
 	return r.withState(r.place, reply), nil

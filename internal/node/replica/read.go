@@ -120,10 +120,9 @@ func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, e
 	full := make(map[uint32]bool, len(op.GetFullVnodes()))
 	vnodes := slices.Concat(op.GetFullVnodes(), op.GetHeaderVnodes())
 	slices.Sort(vnodes) // the store then only seeks forwards
-	for _, v := range vnodes {
-		if err := f.check(c, op.GetNamespace(), v, toRead); err != nil {
-			return nil, err
-		}
+	source, check, err := f.sourceOf(c, op, vnodes)
+	if err != nil {
+		return nil, err
 	}
 	for _, v := range op.GetFullVnodes() {
 		full[v] = !op.GetKeysOnly()
@@ -133,23 +132,21 @@ func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, e
 	if l.limitRead = l.limitBytes; op.GetKeysOnly() {
 		l.limitRead = maxScanRead
 	}
-	quarantines := f.cfg.Store.Quarantines.Version()
 	if op.GetDigest() {
 		l.digest, l.digestOnly = xxhash.New(), len(full) == 0
 	}
 	visit := func(vnode uint32, key, rec []byte) bool {
 		return l.add(key, rec, !full[vnode])
 	}
-	var err error
 	if op.GetOpenHeads() {
 		err = f.cfg.Store.ScanOpenHeads(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), visit)
 	} else if len(vnodes) == 1 && (op.GetDigest() || op.GetReverse()) { // a client scans a partition; all other scans yield to requests
 		keys := storage.Range{Place: storage.Place{Namespace: op.GetNamespace(), Vnode: vnodes[0]}, Start: op.GetStart(), End: op.GetEnd(), Reverse: op.GetReverse()}
-		err = f.cfg.Store.ScanRange(keys, func(key, rec []byte) bool { return visit(vnodes[0], key, rec) })
+		err = source.ScanRange(keys, func(key, rec []byte) bool { return visit(vnodes[0], key, rec) })
 	} else {
-		err = f.cfg.Store.ScanFew(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), l.limit+1, visit) // one more shows that it is truncated
+		err = source.ScanFew(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), l.limit+1, visit) // one more shows that it is truncated
 	}
-	if err = errors.Join(err, l.err, f.cfg.Store.Quarantines.Check(quarantines, op.GetNamespace(), vnodes...)); err != nil {
+	if err = check(errors.Join(err, l.err)); err != nil {
 		return nil, err
 	}
 	res := &replicav1.ScanResult{Entries: l.entries, Truncated: l.truncated}

@@ -4,6 +4,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -17,6 +18,8 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
+	"github.com/kvasirdb/kvasir/internal/node/snapshot"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -63,8 +66,12 @@ type Config struct {
 	Propose func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult))
 	// Window learns which namespaces the replica serves. May be nil.
 	Window *fairshare.Window
+	// Images are this node's parts of snapshots. May be nil if no call asks for one.
+	Images *snapshot.Images
 	// PartitionFull reports whether a partition has reached its greatest size. May be nil.
 	PartitionFull func(p storage.Place, partition []byte) bool
+	// Pacer is that of the node. Default: one that sees no clients.
+	Pacer *pace.Pacer
 }
 
 // Replica serves one node's records. It is safe for concurrent use.
@@ -79,8 +86,8 @@ type Replica struct {
 	refused atomic.Uint64
 	// refusedClosed counts those that were refused because a log was closed.
 	refusedClosed atomic.Uint64
-	clientReads   atomic.Uint64
 	credits       *hintCredits
+	readMemory    *readMemory
 	// calls is how many are being served.
 	calls        atomic.Int64
 	writeBuffers sync.Pool
@@ -90,6 +97,7 @@ type Replica struct {
 }
 
 func New(cfg Config) *Replica {
+	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	if cfg.Open == nil {
 		cfg.Open = func(uint32, uint32, uint64) bool { return true }
 	}
@@ -99,14 +107,11 @@ func New(cfg Config) *Replica {
 	if cfg.Applied == nil {
 		cfg.Applied = cfg.Fence.Drained
 	}
-	return &Replica{cfg: cfg, run: rand.Uint64(), credits: newHintCredits(cfg.HintBytesPerSecond)}
+	return &Replica{cfg: cfg, run: rand.Uint64(), credits: newHintCredits(cfg.HintBytesPerSecond), readMemory: newReadMemory()}
 }
 
 // HintCredits returns how many bytes of hints the replica has accepted, and the credit that it granted last.
 func (r *Replica) HintCredits() (taken, granted uint64) { return r.credits.totals() }
-
-// ClientReads rises with each read of a single record, except in a namespace that a copier fills: its rounds read, too.
-func (r *Replica) ClientReads() uint64 { return r.clientReads.Load() }
 
 // frame is a frame of calls that is being served.
 type frame struct {
@@ -122,6 +127,7 @@ type frame struct {
 // It answers pings and reads of cached records at once. All writes of the frame become one commit.
 func (r *Replica) Handle(ctx context.Context, address string, calls []*replicav1.Call, reply func(*replicav1.Reply)) (rest func()) {
 	f := frame{Replica: r, sender: address, arrived: time.Now(), reply: reply}
+	f.noteClients(calls)
 	switch left := f.serveImmediate(calls); {
 	case slices.ContainsFunc(left, awaitsRows):
 		return func() { f.serveAwaiting(ctx, left) }
@@ -129,6 +135,20 @@ func (r *Replica) Handle(ctx context.Context, address string, calls []*replicav1
 		return func() { f.serve(ctx, left) }
 	}
 	return nil
+}
+
+// noteClients tells the pacer if calls come from a node that has clients. A proposer coordinates what such a node passes on, so those
+// clients count as its own, and its replicas hear of them.
+func (f *frame) noteClients(calls []*replicav1.Call) {
+	for _, c := range calls {
+		switch {
+		case !c.GetHasClients():
+		case c.GetPropose() != nil || c.GetRelay() != nil:
+			f.cfg.Pacer.NoteClient(f.arrived, 1)
+		default:
+			f.cfg.Pacer.NotePeer(f.arrived)
+		}
+	}
 }
 
 // serveImmediate answers the calls that do not have to wait for anything, and returns the others. Pings are among
@@ -147,6 +167,11 @@ func (f *frame) serveImmediate(calls []*replicav1.Call) (left []*replicav1.Call)
 			f.cfg.Relay(c, func(r *replicav1.RelayResult) {
 				reply(&replicav1.Reply{Id: id, Result: &replicav1.Reply_Relay{Relay: r}})
 			})
+			return true
+		}
+		if op := c.GetConfirm(); op != nil {
+			f.confirm(op)
+			f.answer(c, &replicav1.Reply{}, nil)
 			return true
 		}
 		if c.GetPing() == nil {
@@ -241,6 +266,9 @@ func (f *frame) serve(ctx context.Context, calls []*replicav1.Call) {
 		switch {
 		case c.GetApply() != nil:
 			f.applies = append(f.applies, c)
+			for _, entry := range c.GetApply().GetEntries() {
+				f.readMemory.note(c.GetApply().GetNamespace(), len(entry.GetRecord()))
+			}
 		case len(calls) == 1:
 			f.serveOne(ctx, c)
 		default:
@@ -257,7 +285,8 @@ func (f *frame) serveOne(ctx context.Context, c *replicav1.Call) {
 	err := error(kverror.Errorf(codes.Unimplemented, kverror.ReasonUnknownOperation, "this node does not know the operation: upgrade it"))
 	switch op := c.GetOperation().(type) {
 	case *replicav1.Call_Read:
-		reply, err = f.read(c, op.Read)
+		f.serveRead(ctx, c, op.Read)
+		return
 	case *replicav1.Call_Scan:
 		reply, err = f.scan(c, op.Scan)
 	case *replicav1.Call_Collect:

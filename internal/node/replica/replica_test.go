@@ -30,7 +30,7 @@ func TestClockReservesBeforeUse(t *testing.T) {
 	wall := int64(1_000_000)
 	writes := 0
 	reserve := func(ts hlc.Timestamp) error {
-		if ts.Millis() > wall+600+reserveAhead {
+		if ts.Millis() > wall+600+leastReservation.Milliseconds() {
 			t.Fatalf("%d ms ahead are reserved", ts.Millis()-wall)
 		}
 		reserved, writes = max(reserved, ts), writes+1
@@ -374,17 +374,16 @@ func TestClockFollowsTheCluster(t *testing.T) {
 	}
 }
 
-// A copier that took its own rounds for clients would rest on an idle cluster.
-func TestClientReadsLeaveOutWhatACopierFills(t *testing.T) {
-	for term, counts := range map[uint64]bool{0: true, 4: false} {
+// A job that took the rounds of another job for clients would rest on an idle cluster.
+func TestOnlyCallsOfNodesWithClientsCountAsClients(t *testing.T) {
+	for _, hasClients := range []bool{false, true} {
 		r := newReplica(t)
-		r.cfg.Fence.Topology().NamespaceByID(1).CopierTerm = term
 		read := &replicav1.Read{Namespace: 1, Key: []byte("k"), Now: uint64(hlc.At(wall))}
-		if reply := call(r, &replicav1.Call{Operation: &replicav1.Call_Read{Read: read}}); reply.GetRead() == nil {
+		if reply := call(r, &replicav1.Call{HasClients: hasClients, Operation: &replicav1.Call_Read{Read: read}}); reply.GetRead() == nil {
 			t.Fatal(reply)
 		}
-		if reads := r.ClientReads(); (reads > 0) != counts {
-			t.Errorf("with the term %d: %d reads", term, reads)
+		if r.cfg.Pacer.HasClients() != hasClients || r.cfg.Pacer.HasOwnClients() {
+			t.Errorf("after a call with has_clients %v: clients %v, own clients %v", hasClients, r.cfg.Pacer.HasClients(), r.cfg.Pacer.HasOwnClients())
 		}
 	}
 }

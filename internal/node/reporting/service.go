@@ -2,6 +2,7 @@ package reporting
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,13 +14,16 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/report"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/handoff"
 	"github.com/kvasirdb/kvasir/internal/node/labels"
+	"github.com/kvasirdb/kvasir/internal/node/snapshot"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/sys/timezone"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -41,18 +45,20 @@ const (
 // Service answers reports from this node's copies.
 type Service struct {
 	kvv1.UnimplementedReportServiceServer
-	cfg     *Config
-	leases  *Leases
-	copies  *handoff.CopyCompleter
-	admit   *semaphore.Weighted
-	reports *prometheus.CounterVec
-	scanned prometheus.Counter
+	cfg       *Config
+	leases    *Leases
+	copies    *handoff.CopyCompleter
+	snapshots *snapshot.Taker
+	readWhole ReadWhole
+	admit     *semaphore.Weighted
+	reports   *prometheus.CounterVec
+	scanned   prometheus.Counter
 }
 
 // NewService returns the service of a reporting node, and registers its metrics.
-func NewService(leases *Leases, copies *handoff.CopyCompleter) *Service {
+func NewService(leases *Leases, copies *handoff.CopyCompleter, snapshots *snapshot.Taker, readWhole ReadWhole) *Service {
 	s := &Service{
-		cfg: &leases.cfg, leases: leases, copies: copies, admit: semaphore.NewWeighted(maxReports),
+		cfg: &leases.cfg, leases: leases, copies: copies, snapshots: snapshots, readWhole: readWhole, admit: semaphore.NewWeighted(maxReports),
 		reports: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "kvasir", Subsystem: "report", Name: "requests_total", Help: "Reports that this node answered, by what became of them.",
 		}, []string{"result"}),
@@ -64,8 +70,7 @@ func NewService(leases *Leases, copies *handoff.CopyCompleter) *Service {
 	return s
 }
 
-// Report answers a report. It first checks that the copies are in sync, and then takes a snapshot. In this
-// order the snapshot contains every write that was acknowledged before the request (invariant ExactReports).
+// Report answers a report.
 func (s *Service) Report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServer[kvv1.ReportResponse]) error {
 	err := s.report(r, stream)
 	result := "ok"
@@ -81,7 +86,7 @@ func (s *Service) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServe
 	if err := s.cfg.Refuse(); err != nil {
 		return err
 	}
-	q, err := report.Compile(r.GetQuery())
+	q, err := compile(r.GetQuery())
 	if err != nil {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "report: %s", err).With("field", "query")
 	}
@@ -95,27 +100,30 @@ func (s *Service) report(r *kvv1.ReportRequest, stream grpc.ServerStreamingServe
 	if err := s.cfg.Clock.CheckOffset(); err != nil {
 		return err
 	}
-	c, err := s.selectCopies(r)
+	c, err := s.open(ctx, r)
 	if err != nil {
 		return err
 	}
-	reading := s.cfg.Store.Quarantines.Version()
-	snapshot, err := s.cfg.Store.Snapshot()
-	if err != nil {
-		return storeError(s.cfg.Name, err)
-	}
-	defer snapshot.Close()
-	if !c.unchanged(s.cfg.Fence.Topology(), s.cfg.Self) {
-		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copies of namespace %s on %s changed when the report began: try again", r.GetNamespace(), s.cfg.Name)
-	}
+	defer c.records.Close()
 	if err := stream.Send(&kvv1.ReportResponse{Part: &kvv1.ReportResponse_Snapshot{Snapshot: c.header}}); err != nil {
 		return err
 	}
-	a := &reportRun{service: s, ctx: ctx, stream: stream, query: q, asked: r.GetQuery().GetRows(), nowMillis: s.cfg.Clock.Now(), page: &kvv1.ReportPage{}, sent: time.Now()}
+	a := &reportRun{service: s, ctx: ctx, stream: stream, query: q, asked: r.GetQuery().GetRows(), nowMillis: c.nowMillis, page: &kvv1.ReportPage{}, sent: time.Now()}
 	if q.IsAggregate() {
 		a.groups = q.NewAccumulator(maxGroups)
 	}
-	return a.run(snapshot, reading, c)
+	return a.run(c)
+}
+
+func compile(query *kvv1.ReportQuery) (*report.Query, error) {
+	zone, err := timezone.Load(cmp.Or(query.GetTimeZone(), "UTC"))
+	if err != nil {
+		return nil, fmt.Errorf("time_zone %s: %w", parse.Quote(query.GetTimeZone()), err)
+	}
+	if zone == time.Local {
+		return nil, errors.New("time_zone Local would be that of the reporting node: want a name such as Europe/Berlin")
+	}
+	return report.Compile(query, zone)
 }
 
 // copySet is the set of copies that a report is answered from.
@@ -125,6 +133,10 @@ type copySet struct {
 	rule      partition.Rule
 	vnodes    []uint32
 	since     []uint64 // topology.Copy.Since of each
+	// records are those of the copies, and nowMillis is the time by which they expire. check fails if some were lost meanwhile.
+	records   *storage.Snapshot
+	nowMillis int64
+	check     func() error
 }
 
 // unchanged reports whether the chosen copies are still the same in a topology. Between the choice and the
@@ -150,14 +162,10 @@ func (s *Service) selectCopies(r *kvv1.ReportRequest) (*copySet, error) {
 	}
 	vnodes := slices.Compact(slices.Sorted(slices.Values(r.GetVnodes())))
 	if len(vnodes) == 0 {
-		for v := range t.Vnodes {
-			if _, ok := t.Copy(v, ns.ID, s.cfg.Self); ok {
-				vnodes = append(vnodes, v)
-			}
-		}
+		vnodes = s.copiedVnodes(t, ns)
 	}
 	header := &kvv1.ReportSnapshot{Node: s.cfg.Name, Epoch: t.Epoch, TakenAtMs: uint64(s.cfg.Clock.Wall()), InSync: true, Vnodes: uint32(len(vnodes))}
-	out := &copySet{header, ns.ID, ns.Partition, vnodes, nil}
+	out := &copySet{header: header, namespace: ns.ID, rule: ns.Partition, vnodes: vnodes}
 	progress := map[uint32]handoff.CopyProgress{}
 	for _, p := range s.copies.Progress() {
 		if p.Namespace == ns.ID {
@@ -225,18 +233,17 @@ type reportRun struct {
 	err         error
 }
 
-// run reads the records of a snapshot, and sends what is asked for of them. reading is from
-// before it was taken.
-func (a *reportRun) run(snapshot *storage.Snapshot, reading uint64, c *copySet) error {
+// run reads the records of some copies, and sends what is asked for of them.
+func (a *reportRun) run(c *copySet) error {
 	a.partitioned = c.rule.Groups()
 	if lower, upper, possible := a.query.Bounds(); possible {
-		scan := snapshot.Scan // rows come in the order of their keys
+		scan := c.records.Scan // rows come in the order of their keys
 		if a.groups != nil {
-			scan = snapshot.ScanVnodes
+			scan = c.records.ScanVnodes
 		}
 		err := errors.Join(scan(c.namespace, c.vnodes, lower, c.rule.UserEnd(upper), a.visit), a.err)
 		if err == nil {
-			err = a.service.cfg.Store.Quarantines.Check(reading, c.namespace, c.vnodes...)
+			err = c.check()
 		}
 		switch {
 		case err != nil && a.ctx.Err() != nil:

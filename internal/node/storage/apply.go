@@ -43,6 +43,8 @@ type Write struct {
 	NoBallot bool
 	// Reclaims lets a disk that is nearly full admit the record like a tombstone.
 	Reclaims bool
+	// Pending says whether the key is listed among the PendingKeys.
+	Pending PendingRule
 	// If looked is set, stored is the version that the key had before, or zero for one that is known to be lower.
 	looked bool
 	stored record.Version
@@ -92,7 +94,6 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 	}
 	// A promise takes effect once the applies that began before it have ended.
 	defer s.GC.applies.enter().leave()
-	s.writes.Add(uint64(len(writes)))
 	size := 0
 	for i := range writes {
 		size += placeKeyLen + len(writes[i].Key)
@@ -118,7 +119,12 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 	}
 	// Pebble reuses only small batches. A large one that grows by doubling is copied into fresh memory again and again.
 	records, others := commitBytes(writes, hints)
-	c := &Commit{store: s, batch: s.db.NewBatchWithSize(records + others), keys: keys, newest: newest, done: make(chan struct{}), begun: time.Now()}
+	batchBytes := records + others
+	batchBytes += batchBytes / 64 // for the headers of rows
+	c := &Commit{store: s, batch: s.db.NewBatchWithSize(batchBytes), keys: keys, newest: newest, done: make(chan struct{}), begun: time.Now()}
+	if batchBytes >= hugeBytes { // Pebble would replace the buffer by one of a power of two if the first entry were large
+		_ = c.batch.LogData(nil, nil) // it cannot fail
+	}
 	if others > 0 { // the caller has paced the records
 		s.Disk.pacer.charge(others, c.begun)
 	}
@@ -203,6 +209,10 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 	if c.batch.Empty() {
 		return nil
 	}
+	if err := s.Pending.list(c, writes, changed); err != nil {
+		s.forget(c.keys)
+		return errors.Join(err, c.batch.Close())
+	}
 	s.begin(c)
 	s.groupCommit.add(writes)
 	err := s.commit(func() error {
@@ -219,6 +229,9 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		}
 		s.Trees.touch(w.Place(), w.Key)
 		s.noteHead(w)
+		if err == nil {
+			s.Pending.noteUnlocked(c.keys[i].bytes, w)
+		}
 		if w.Decoded.Kind == record.Tombstone {
 			s.Disk.deleted.notePlace(w.Place())
 		}
@@ -273,7 +286,7 @@ func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 	}
 	// A Merge is never separated, so every compaction would copy it. A read costs less. Few writes of clients need one, but all hints and
 	// repairs would.
-	wantsSet := !latest && w.FirstHand && s.separated(encoded)
+	wantsSet := !latest && (len(encoded) >= hugeBytes || (w.FirstHand && len(encoded) >= s.separatedBytes()))
 	unread := w.FirstHand && latest && s.latches.unread.written(w.Namespace) && s.Disk.pacer.shared.Load()
 	if (w.Bulk || unread) && !wantsSet && !st.isCached(key) {
 		if latest {
@@ -311,6 +324,9 @@ func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 	case 0:
 		// Equal versions may still differ in kind, expiry or bytes.
 		st.cacheVersion(key, e)
+		if len(encoded) >= hugeBytes && len(c.keys) == 1 {
+			return s.joinHuge(c, key, encoded)
+		}
 		return c.batch.Merge(key, encoded, nil)
 	}
 	if p := st.unsynced[k.slot()].Load(); p != nil {

@@ -41,7 +41,8 @@ type BitRot struct {
 	// suspects are files in which damage was met, with what it was.
 	suspects struct {
 		sync.Mutex
-		tables map[string]string
+		tables     map[string]string
+		unreadable map[string]unreadable
 	}
 }
 
@@ -120,6 +121,9 @@ func (r *BitRot) inspect(ctx context.Context, check Check) error {
 	}
 	found := r.Corruptions()
 	_, err := r.scrub(ctx, unthrottled, check, suspects)
+	if errors.Is(err, errStillUnreadable) { // the file is a suspect again, so the caller would return at once
+		chans.Await(ctx, time.After(r.cfg.RetryDelay))
+	}
 	if err == nil && r.Corruptions() == found {
 		for name, what := range suspects {
 			r.cfg.Logger.Error("a read of a table met damage, but the table is sound or has been replaced: the memory or the disk may be faulty", "dir", r.cfg.Dir, "table", name, "what", what)

@@ -1,23 +1,31 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // Value separation (Lu et al., "WiscKey", 2016): a flush writes large records to blob files, and tables hold only their keys and
 // positions. Compactions then copy a few dozen bytes of a record instead of all of it. But neighbouring records stay in the files of
-// different flushes, so reads in key order become random reads. That is why Config.MinBlobBytes has to ask for it.
+// different flushes, so reads in key order become random reads. That is why Config.MinBlobBytes has to ask for it,
+// except for huge values.
 
 const (
 	blobSuffix = ".blob"
+	// hugeBytes is the size from which a value is always separated. In a table, such a value is part of a block that no cache can hold. Each
+	// read of a neighbouring key, and each seek that ends there, would load all of it into fresh memory.
+	hugeBytes = 2 << 20
 	// blobFileBytes is larger than the tables of a flush, since a blob file stays as it is, and each takes a descriptor.
 	blobFileBytes = 8 << 20
 	// maxBlobDepth is over how many blob files the records of a range of keys may be spread before a compaction sorts them into new ones.
@@ -32,15 +40,11 @@ const (
 	futilePause = 10 * time.Second
 )
 
-// separated reports whether a record goes to a blob file if it is written as a Set.
-func (e *engine) separated(encoded []byte) bool {
-	return e.cfg.MinBlobBytes > 0 && len(encoded) >= e.cfg.MinBlobBytes
-}
+// separatedBytes returns the size from which a record goes to a blob file if it is written as a Set.
+func (e *engine) separatedBytes() int { return min(cmp.Or(e.cfg.MinBlobBytes, hugeBytes), hugeBytes) }
 
 func (s *Store) separationPolicy() pebble.ValueSeparationPolicy {
-	p := pebble.ValueSeparationPolicy{
-		Enabled: s.cfg.MinBlobBytes > 0, MinimumSize: s.cfg.MinBlobBytes, MaxBlobReferenceDepth: maxBlobDepth, TargetGarbageRatio: blobGarbage,
-	}
+	p := pebble.ValueSeparationPolicy{Enabled: true, MinimumSize: s.separatedBytes(), MaxBlobReferenceDepth: maxBlobDepth, TargetGarbageRatio: blobGarbage}
 	switch futile := s.futileRewriteAt.Load(); {
 	case futile != nil && time.Since(*futile) < futilePause:
 		p.TargetGarbageRatio = 1
@@ -52,13 +56,16 @@ func (s *Store) separationPolicy() pebble.ValueSeparationPolicy {
 	return p
 }
 
-// spanPolicy gives records tables of their own, and separates no other values: hints and rows are soon deleted.
+// spanPolicy gives records tables of their own. Hints and rows are soon deleted, so they are separated only if nothing but huge values is.
 //
 // Most memtables also have something that the node notes about itself. A table with that and some records would overlap all
 // records after them, so that even those which arrive in order, as in a restore, would be written again in each level.
-func spanPolicy(start []byte) (_ pebble.SpanPolicy, end []byte, _ error) {
+func (s *Store) spanPolicy(start []byte) (_ pebble.SpanPolicy, end []byte, _ error) {
 	if len(start) == 0 || start[0] <= kindRecord {
 		return pebble.SpanPolicy{}, []byte{kindRecord + 1}, nil
+	}
+	if s.separatedBytes() == hugeBytes {
+		return pebble.SpanPolicy{}, nil, nil
 	}
 	return pebble.SpanPolicy{ValueStoragePolicy: pebble.ValueStorageLowReadLatency}, nil, nil
 }
@@ -68,15 +75,36 @@ func (t tableFS) openBlob(path string, opts ...vfs.OpenOption) (vfs.File, error)
 	f, err := t.FS.Open(path, opts...)
 	if err == nil {
 		if _, err = newBlobReader(context.Background(), f); err == nil {
-			return &blobReadFile{File: t.withColdReads(f, path)}, nil
+			return &tableFile{&blobReadFile{File: t.withColdReads(f, path)}, &t.store.BitRot, path}, nil
 		}
 		f.Close() // it was only read
 	}
 	if !pebble.IsCorruptionError(err) && !errors.Is(err, fs.ErrNotExist) {
+		t.store.BitRot.noteReadError(path, err)
 		return nil, err
 	}
 	t.store.BitRot.reportDamage(filepath.Base(path), err.Error())
 	return nil, fmt.Errorf("%w: %s: %s", ErrCorrupt, path, err.Error()) // Pebble must not recognize the cause
+}
+
+// checkBlobsExist returns ErrCorrupt if a blob file was missing when the database was opened. Pebble checks that only for tables, and would
+// panic at the first read, without calling openBlob.
+func (e *engine) checkBlobsExist() error {
+	before, err := e.blobFiles()
+	if err != nil {
+		return err
+	}
+	missing := slices.DeleteFunc(before, func(f blobFile) bool {
+		_, err := e.disk.Stat(filepath.Join(e.cfg.Dir, f.name))
+		return !errors.Is(err, fs.ErrNotExist)
+	})
+	live, err := e.blobFiles() // a compaction may have removed a file meanwhile
+	for _, f := range missing {
+		if slices.Contains(live, f) {
+			return fmt.Errorf("%w in %s: %s is missing", ErrCorrupt, e.cfg.Dir, f.name)
+		}
+	}
+	return err
 }
 
 // pebbleWriteBytes is the least that Pebble writes at once, except at the end of a file.
@@ -125,4 +153,17 @@ func (f *blobWriteFile) mustSucceed(err error) error {
 		f.engine.diskFailed(fmt.Errorf("blob file: %w", err))
 	}
 	return nil
+}
+
+// joinHuge writes a huge record whose version is stored already, as after a retry. A Merge would put it into a table.
+// REQUIRES: the latch of the key is held, and the commit has no other record.
+func (s *Store) joinHuge(c *Commit, key, encoded []byte) error {
+	stored, err := s.get(key)
+	if err == nil {
+		stored, err = record.Join(stored, encoded)
+	}
+	if err != nil { // a merge needs no read
+		return c.batch.Merge(key, encoded, nil)
+	}
+	return c.batch.Set(key, stored, nil)
 }

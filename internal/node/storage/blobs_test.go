@@ -105,6 +105,16 @@ func TestDamagedBlobFile(t *testing.T) {
 	}
 }
 
+func TestBlobFileMissingAtStartup(t *testing.T) {
+	disk := blobStore(t)
+	path, _ := largestFile(t, disk, blobSuffix)
+	noError(t, disk.Remove(path))
+	if s, err := Open(testConfig(t, disk)); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("error = %v, want ErrCorrupt", err)
+		closeStore(t, s)
+	}
+}
+
 // deleteHalf leaves garbage in every block of the blob file of blobStore.
 func deleteHalf(t *testing.T, s *Store) {
 	var writes []Write
@@ -269,20 +279,22 @@ func TestJoinWithBlobFiles(t *testing.T) {
 	t.Logf("%d blob files were rewritten", rewrites)
 }
 
-// Released software would panic at a blob file, but refuses a directory of another format.
-func TestBlobFilesNeedTheirFormat(t *testing.T) {
+// Huge values go to blob files by default, so that reads of their neighbours do not load them. Software that would panic at such a file
+// refuses a directory of this format.
+func TestHugeValuesAreSeparated(t *testing.T) {
 	disk := vfs.NewMem()
-	for i, format := range []string{"kvasir node 1\n", "kvasir node 2\n", "kvasir node 2\n"} {
-		cfg := testConfig(t, disk)
-		cfg.MinBlobBytes = i % 2 * 512 // off, on, and off again
+	cfg := testConfig(t, disk)
+	cfg.MinBlobBytes = 0
+	for i, size := range []int{hugeBytes / 2, hugeBytes} {
 		s, err := Open(cfg)
 		noError(t, err)
-		put(t, s, write("key", value(uint64(s.Reserved())+1, strings.Repeat("v", 1024))))
+		put(t, s, write("key", value(uint64(s.Reserved())+1, strings.Repeat("v", size))))
 		compactRecords(t, s)
-		if got, files := contentOf(t, disk, "data/"+formatName), s.Metrics().BlobFiles.LiveCount; !bytes.Equal(got, []byte(format)) || files != uint64(i%2) {
-			t.Errorf("format %q with %d blob files, want %q with %d", got, files, format, i%2)
+		if got, files := contentOf(t, disk, "data/"+formatName), s.Metrics().BlobFiles.LiveCount; !bytes.Equal(got, []byte("kvasir node 2\n")) || files != uint64(i) {
+			t.Errorf("with a value of %d bytes: format %q, and %d blob files", size, got, files)
 		}
 		closeStore(t, s)
+		noError(t, writeFormat(disk, "data", formatTables))
 	}
 }
 

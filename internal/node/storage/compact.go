@@ -10,8 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// scheduler is Pebble's own, which runs one compaction at a time. But after a compaction that found
-// damage or no space, the next one waits: Pebble starts what failed again at once.
+// scheduler is Pebble's own, which runs one compaction at a time. But after a compaction that
+// has failed, the next one waits: Pebble starts what failed again at once.
 type scheduler struct {
 	*pebble.ConcurrencyLimitScheduler
 	pause func()

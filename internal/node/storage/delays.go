@@ -3,6 +3,8 @@ package storage
 import (
 	"sync"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/slowness"
 )
 
 // Commits count for commitWindow: with less and less weight, then not at all.
@@ -69,6 +71,19 @@ func (d *Disk) OldestSync() time.Duration {
 	}
 	return now.Sub(oldest)
 }
+
+// SampleSyncs returns how long syncs have taken since the last call. It is for one caller, and never waits for the disk.
+func (d *Disk) SampleSyncs() time.Duration {
+	marker, log := d.marker.writes.Sample(), d.logSyncs.Sample()
+	if d.CommitDelay() == 0 { // the log's last sync may be old, while probes keep the marker's recent
+		log = 0
+	}
+	// A commit waits for the sync that is running, and then for its own. Its age also shows a write to the log that hangs.
+	return max(marker, log, d.OldestSync()/2)
+}
+
+// SyncsSlowly reports whether the last sync of the log was slow.
+func (d *Disk) SyncsSlowly() bool { return d.logSyncs.Last() >= slowness.Threshold }
 
 // stalls is how long commits have waited for flushes or compactions.
 type stalls struct {

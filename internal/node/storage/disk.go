@@ -30,14 +30,13 @@ import (
 
 const ballastName = "BALLAST"
 
-// maxMinFreeBytes bounds the default of Config.MinFreeBytes.
-const maxMinFreeBytes = 1 << 30
-
 // Disk watches the space of the disk, and how long the disk takes.
 type Disk struct {
 	*engine
 	// full is why records are refused, or nil.
 	full atomic.Pointer[shortage]
+	// lowSince is when the free space fell below the reserve, or nil.
+	lowSince atomic.Pointer[time.Time]
 	// compactionStarved is set from when a compaction found no space until one ends well.
 	compactionStarved atomic.Bool
 	// lastBytes is how much free space is left to the log and to flushes.
@@ -100,13 +99,10 @@ func (d *Disk) Check() {
 	if err != nil || total == 0 {
 		return
 	}
-	// Enough for all memtables, so that commits that wait for a flush can end.
-	ballast := min(total/16, stopWritesMemTables*d.cfg.MemTableBytes)
+	defer d.noteLow()
+	ballast := d.ballastBytes(total)
 	d.lastBytes.Store(ballast / 4)
-	least := d.cfg.MinFreeBytes
-	if least == 0 {
-		least = min(total/20, maxMinFreeBytes)
-	}
+	least := d.minFreeBytes(total)
 	d.ballastMu.Lock()
 	defer d.ballastMu.Unlock()
 	d.deleted.noting.Store(available < 2*(least+ballast))

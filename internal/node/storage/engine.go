@@ -14,8 +14,11 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/time/rate"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/sys/latency"
+	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
 // engine is Pebble in the data directory. The parts of a store share it, and change what is on disk
@@ -24,7 +27,7 @@ import (
 // Invariant: once Config.Fatal was called, no commit succeeds.
 type engine struct {
 	cfg Config
-	// disk is cfg.FS as it was given; cfg.FS is wrapped in walFS and tableFS.
+	// disk is cfg.FS as it was given; cfg.FS adds checksums, walFS and tableFS.
 	disk vfs.FS
 	lock *pebble.Lock
 	db   *pebble.DB
@@ -42,8 +45,13 @@ type engine struct {
 	groupCommit groupCommit
 	markerWriter
 
-	// retryAt is when a flush or compaction last found damaged bytes or no space.
+	// retryAt is when a flush or compaction last failed, or damaged bytes were found.
 	retryAt atomic.Pointer[time.Time]
+	// backgroundFailures counts the flushes and compactions that failed, and failureLog lets one in a minute be logged as an error.
+	backgroundFailures atomic.Uint64
+	failureLog         rate.Sometimes
+	// hugeCopy is held while a huge value is copied for a reader.
+	hugeCopy sync.Mutex
 	// futileRewriteAt is when the rewrite of a blob file last freed nothing.
 	futileRewriteAt atomic.Pointer[time.Time]
 	// compacting is held while the store has a range compacted; stopCompact ends that.
@@ -57,8 +65,9 @@ type engine struct {
 		sync.Mutex
 		commits map[*Commit]time.Time
 	}
-	delays delays
-	stalls stalls
+	logSyncs latency.Meter
+	delays   delays
+	stalls   stalls
 
 	// closing ends when the store is being closed, which calls stop and waits for workers.
 	closing context.Context
@@ -94,6 +103,8 @@ func (e *engine) diskFailed(err error) error {
 	advice := "repair the disk"
 	if noSpace(err) {
 		advice = "free space"
+	} else if noDescriptors(err) {
+		advice = "raise the limit on open files"
 	}
 	return e.fatal(fmt.Errorf("%w: %s, then start the node again; nothing acknowledged is lost", err, advice))
 }
@@ -103,6 +114,9 @@ func (e *engine) diskFailed(err error) error {
 func noSpace(err error) bool {
 	return err != nil && strings.Contains(err.Error(), syscall.ENOSPC.Error())
 }
+
+// noDescriptors reports whether an error was caused by the limit on open files, of the process or of the system.
+func noDescriptors(err error) bool { return strings.Contains(err.Error(), syscall.EMFILE.Error()) }
 
 // failure returns what Config.Fatal was called with, or nil.
 func (e *engine) failure() error {
@@ -167,6 +181,10 @@ func (e *engine) getHeader(key []byte, headerOnly bool) (_ []byte, complete bool
 			n -= len(rec.Payload)
 		}
 	}
+	if n >= hugeBytes { // all readers that have waited for its block would otherwise copy it at once
+		e.hugeCopy.Lock()
+		defer e.hugeCopy.Unlock()
+	}
 	out := slices.Clone(value[:n])
 	if err := closer.Close(); err != nil { // only now does Pebble say that it could not read a blob file
 		return nil, false, e.valueError(err)
@@ -207,7 +225,7 @@ func readError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case pebble.IsCorruptionError(err), errors.Is(err, record.ErrCorrupt):
+	case pebbledir.IsDamage(err), errors.Is(err, record.ErrCorrupt), errors.Is(err, syscall.EIO):
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	return fmt.Errorf("read: %w", err)
@@ -226,7 +244,7 @@ func (e *engine) waitInflight() error {
 	return e.failure()
 }
 
-// backoff keeps flushes and compactions that found damage or no space from being tried again at
+// backoff keeps flushes and compactions that have failed from being tried again at
 // once, as Pebble does. It returns early for closeDB.
 func (e *engine) backoff() {
 	at := e.retryAt.Load()

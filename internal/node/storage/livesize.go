@@ -27,6 +27,8 @@ type LiveSizes struct {
 	tracked atomic.Pointer[map[uint32]partition.Rule]
 	// places has a *liveSize for each Place.
 	places sync.Map
+	// changed has the namespaces whose counts have changed since the last call of TakeChanged.
+	changed sync.Map
 }
 
 // LiveSize is the count of a place.
@@ -89,6 +91,23 @@ func (z *LiveSizes) Forget(matches func(Place) bool) {
 	for p := range z.places.Range {
 		if matches(p.(Place)) {
 			z.places.Delete(p)
+			z.noteChange(p.(Place).Namespace)
+		}
+	}
+}
+
+func (z *LiveSizes) noteChange(namespace uint32) {
+	if _, noted := z.changed.Load(namespace); !noted {
+		z.changed.Store(namespace, nil)
+	}
+}
+
+// TakeChanged yields the namespaces in which a count has changed since they were last yielded.
+func (z *LiveSizes) TakeChanged(yield func(namespace uint32) bool) {
+	for namespace := range z.changed.Range {
+		z.changed.Delete(namespace)
+		if !yield(namespace.(uint32)) {
+			return
 		}
 	}
 }
@@ -127,6 +146,7 @@ func (z *LiveSizes) note(c *Commit, key storeKey, w *Write) {
 	if !tracked || !isData(rule, w.Key) {
 		return
 	}
+	defer z.noteChange(w.Namespace)
 	was, inBatch := c.sizes[string(key.bytes)]
 	if !inBatch {
 		var err error
@@ -174,6 +194,7 @@ func (z *LiveSizes) Measure(ctx context.Context, p Place, nowMillis int64, visit
 	if !tracked {
 		return nil
 	}
+	defer z.noteChange(p.Namespace)
 	s, l := z.store, z.entry(p)
 	lower, upper := recordRange(p, nil, nil)
 	// With all latches held, each write is either in the iterator or in l.recent.

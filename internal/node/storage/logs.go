@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 )
@@ -30,6 +31,9 @@ type Log struct {
 	// closed is up to when clients' writes are refused, durable up to when all that were accepted are on disk.
 	closed, durable hlc.Clock
 	recent          recentRows
+	// addedAt is when a row was last added, in seconds since 1970.
+	addedAt atomic.Int64
+	Delays  changelog.Delays
 }
 
 // logState is what the disk has of a log besides its rows.
@@ -117,8 +121,9 @@ func (l *Log) Closed() hlc.Timestamp {
 	return l.closed.Last()
 }
 
-// closeAhead is how much more than the closed timestamp the disk gets, so that most closings write nothing.
-const closeAhead = 2 * time.Second
+// closeAhead is how much more than the closed timestamp the disk gets, so that most closings write nothing. After a restart the log
+// is closed that far, which must not be much later than the present.
+const closeAhead = time.Second
 
 // Close closes the log up to a time. When it returns, the rows of all writes that were accepted before are on disk, and a restart
 // does not open it again.

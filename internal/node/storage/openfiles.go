@@ -23,9 +23,9 @@ func openFileLimit() uint64 {
 	return uint64(l.Cur)
 }
 
-// openTables returns how many tables to keep open: half of the limit on open files. The other half is
-// for connections. A read of a table that is not open has to read its footer and index first.
-func openTables(limit uint64) int { return int(min(limit/2, maxOpenTables)) }
+// openTables returns how many tables to keep open: a quarter of the limit on open files. Most of the rest is
+// for connections (package port). A read of a table that is not open has to read its footer and index first.
+func openTables(limit uint64) int { return int(min(limit/4, maxOpenTables)) }
 
 // checkOpenFiles warns of a limit that is too low for large stores.
 func (e *engine) checkOpenFiles(limit uint64) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
 // pebbleFormat is pinned. Raising it is a decision, since older software cannot
@@ -126,7 +127,7 @@ func (s *Store) pebbleOptions() *pebble.Options {
 		o.TargetFileSizes[0] = min(o.TargetFileSizes[0], max(128<<10, int64(min(total, 1<<40))/1024))
 	}
 	o.TargetFileSizes[1] = min(2*o.TargetFileSizes[0], blobFileBytes) // each further level has twice as much
-	o.Experimental.SpanPolicyFunc, o.Experimental.ValueSeparationPolicy = spanPolicy, s.separationPolicy
+	o.Experimental.SpanPolicyFunc, o.Experimental.ValueSeparationPolicy = s.spanPolicy, s.separationPolicy
 	o.Experimental.CompactionScheduler = newScheduler(s.backoff)
 	// A cut that waits in the log would be made after a restart, too, without checkSeeks.
 	o.Experimental.DisableIngestAsFlushable = s.BitRot.cutting.Load
@@ -143,46 +144,56 @@ func (s *Store) pebbleOptions() *pebble.Options {
 	return o
 }
 
+// Arguments of openPebble.
+const (
+	mayCreate = false
+	mustExist = true
+)
+
 // openPebble opens the database. Its error says which file keeps it from opening.
-func (s *Store) openPebble() (err error) {
+func (s *Store) openPebble(exists bool) (err error) {
 	s.options, s.blocks = s.pebbleOptions(), newBlockCache(&s.cfg)
-	s.options.Cache = s.blocks.Cache
+	s.options.Cache, s.options.ErrorIfNotExists = s.blocks.Cache, exists
 	defer s.blocks.Unref() // the database has a reference of its own
 	s.options.EnsureDefaults()
-	s.db, err = pebble.Open(s.cfg.Dir, s.options)
+	if s.db, err = pebble.Open(s.cfg.Dir, s.options); err != nil {
+		return s.openError(err)
+	}
+	return nil
+}
+
+// openError tells damage from the other reasons for which a store does not open.
+func (s *Store) openError(err error) error {
 	switch {
-	case err == nil:
-		return nil
-	case strings.Contains(err.Error(), "format major version"), strings.Contains(err.Error(), "unknown to this version"):
-		return fmt.Errorf("%w: %s: %w", ErrNewerFormat, s.cfg.Dir, err)
-	case pebble.IsCorruptionError(err), errors.Is(err, record.ErrCorrupt):
+	case pebbledir.IsDamage(err), errors.Is(err, record.ErrCorrupt):
 		return fmt.Errorf("%w in %s: %w", ErrCorrupt, s.cfg.Dir, err)
+	case strings.Contains(err.Error(), "unknown format major version"):
+		return fmt.Errorf("%w: %s: %w", ErrNewerFormat, s.cfg.Dir, err)
 	case noSpace(err):
 		return fmt.Errorf("open store in %s: %w: free space, then start the node again; nothing acknowledged is lost", s.cfg.Dir, err)
 	}
 	return fmt.Errorf("open store in %s: %w", s.cfg.Dir, err)
 }
 
-// backgroundError is told why a flush or compaction failed. Pebble tries it again.
+// backgroundError is told why a flush or compaction failed. Pebble tries it again, after engine.backoff.
 func (s *Store) backgroundError(err error) {
 	switch {
 	case !noSpace(err):
+		s.retryAt.Store(new(time.Now()))
 		s.BitRot.reportBlobDamage(err)
 		if stop := s.stopCompact.Load(); stop != nil {
 			(*stop)(err)
 		}
-		level := slog.LevelError
-		if s.BitRot.Damage() != "" { // until the store is closed, Pebble tries a flush again at once
-			level = slog.LevelDebug
-		}
-		s.cfg.Logger.Log(context.Background(), level, "flush or compaction failed", "dir", s.cfg.Dir, "err", err)
-		if pebble.IsCorruptionError(err) && collectsTableStats() {
-			if table := fileInError.FindStringSubmatch(err.Error()); table != nil {
+		level := slog.LevelDebug
+		s.failureLog.Do(func() { level = slog.LevelError })
+		s.cfg.Logger.Log(context.Background(), level, "flush or compaction failed", "dir", s.cfg.Dir, "err", err, "failures_so_far", s.backgroundFailures.Add(1))
+		if collectsTableStats() {
+			if table := fileInError.FindStringSubmatch(err.Error()); table != nil && pebble.IsCorruptionError(err) {
 				s.BitRot.reportDamage(table[1]+".sst", err.Error())
 			}
 			s.backoff()
 		}
-		if stalled, _ := s.Disk.Stalls(); stalled > stallLimit {
+		if stalled, _ := s.Disk.Stalls(); stalled > stallLimit && !noDescriptors(err) {
 			s.BitRot.setDamage(fmt.Sprintf("nothing more can be written: %s", err))
 		}
 	case !s.opened.Load():

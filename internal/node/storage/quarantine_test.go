@@ -268,7 +268,7 @@ type failures struct {
 func (f failures) Enabled(context.Context, slog.Level) bool { return true }
 
 func (f failures) Handle(_ context.Context, r slog.Record) error {
-	if r.Message == "flush or compaction failed" && r.Level >= slog.LevelError && f.count.Add(1) > 1000 {
+	if r.Message == "flush or compaction failed" && f.count.Add(1) > 1000 {
 		panic("compactions are tried without end") // virtual time would stand still
 	}
 	return nil

@@ -165,6 +165,10 @@ func (s *Store) Scan(namespace uint32, vnodes []uint32, start, end []byte, visit
 
 // ScanFew is Scan for a caller that expects to visit only some records. It may visit more.
 func (s *Store) ScanFew(namespace uint32, vnodes []uint32, start, end []byte, expected int, visit func(vnode uint32, key, rec []byte) bool) error {
+	return s.scanFew(s.Snapshot, namespace, vnodes, start, end, expected, visit)
+}
+
+func (s *Store) scanFew(open func() (*Snapshot, error), namespace uint32, vnodes []uint32, start, end []byte, expected int, visit func(vnode uint32, key, rec []byte) bool) error {
 	if len(vnodes) == 0 {
 		return nil
 	}
@@ -173,7 +177,7 @@ func (s *Store) ScanFew(namespace uint32, vnodes []uint32, start, end []byte, ex
 		return err // only the context could end it
 	}
 	defer s.scans.Release(weight)
-	moment, err := s.Snapshot()
+	moment, err := open()
 	if err != nil {
 		return err
 	}
@@ -206,8 +210,13 @@ func (s *Store) ScanRange(r Range, visit func(key, rec []byte) bool) error {
 			return err
 		}
 	}
+	return s.walk(it, r.Reverse, visit)
+}
+
+// walk visits the records of an iterator over one place, until visit returns false.
+func (s *Store) walk(it *pebble.Iterator, reverse bool, visit func(key, rec []byte) bool) error {
 	first, next := (*pebble.Iterator).First, (*pebble.Iterator).Next
-	if r.Reverse {
+	if reverse {
 		first, next = (*pebble.Iterator).Last, (*pebble.Iterator).Prev
 	}
 	for valid := first(it); valid; valid = next(it) {
@@ -253,6 +262,8 @@ type Snapshot struct {
 	engine *engine
 	base   *pebble.Iterator
 	task   background.Task
+	// overlay is that of an Image.
+	overlay overlay
 }
 
 // Snapshot returns the store as it is, once all of that is on disk. Close must be called.
@@ -265,7 +276,7 @@ func (s *Store) Snapshot() (*Snapshot, error) {
 		base.Close()
 		return nil, err
 	}
-	return &Snapshot{&s.engine, base, s.cfg.Background.Begin()}, nil
+	return &Snapshot{engine: &s.engine, base: base, task: s.cfg.Background.Begin()}, nil
 }
 
 // Close ends the use of a snapshot.
@@ -295,7 +306,11 @@ func (s *Snapshot) scan(namespace uint32, vnodes []uint32, start, end []byte, ex
 		s.task.Step(blockBytes / 4) // hundreds of seeks take as long as the rest of a page
 	}
 	heap.Init(m)
-	return s.engine.valueError(m.visit(&s.task, visit))
+	if len(s.overlay) == 0 {
+		return s.engine.valueError(m.visit(&s.task, visit))
+	}
+	overlaid := s.overlay.merger(vnodes, start, end, false, visit)
+	return overlaid.end(s.engine.valueError(m.visit(&s.task, overlaid.visit)))
 }
 
 // ScanVnodes is Scan in the order of vnodes, and of keys within each, which is cheaper

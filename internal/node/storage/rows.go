@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -67,6 +68,7 @@ func (s *Store) addRows(c *Commit, key storeKey, w *Write) error {
 		}
 	}
 	l := s.Logs.Open(w.Namespace)
+	l.noteAdded(c.begun)
 	for i := range w.Rows {
 		if err := l.addRow(c, &w.Rows[i]); err != nil {
 			return err
@@ -74,6 +76,15 @@ func (s *Store) addRows(c *Commit, key storeKey, w *Write) error {
 	}
 	return nil
 }
+
+func (l *Log) noteAdded(now time.Time) {
+	if l.addedAt.Load() != now.Unix() {
+		l.addedAt.Store(now.Unix())
+	}
+}
+
+// AddedAt returns about when a row was last added.
+func (l *Log) AddedAt() time.Time { return time.Unix(l.addedAt.Load(), 0) }
 
 func (l *Log) addRow(c *Commit, row *changelog.Row) error {
 	var scratch [256]byte
@@ -99,6 +110,7 @@ func (l *Log) Add(rows []*changelog.Row) error {
 	if l.store.Disk.RefusesRecords() != "" {
 		return ErrDiskFull
 	}
+	l.noteAdded(time.Now())
 	b := l.store.db.NewBatch()
 	defer b.Close()
 	for _, r := range rows {

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,7 +28,7 @@ type Check func(p Place, key []byte) error
 // records, and returns how many bytes it has read. Records that are damaged or that
 // check rejects are quarantined; other damage is reported by Damage. throttle is called before so
 // many bytes are read and may wait. Errors are those of ctx, of throttle, and of the file
-// system, except that a file is gone.
+// system, unless they count as damage.
 func (r *BitRot) Scrub(ctx context.Context, throttle func(context.Context, int) error, check Check) (bytes uint64, err error) {
 	return r.scrub(ctx, throttle, check, nil)
 }
@@ -38,6 +39,7 @@ func (r *BitRot) scrub(ctx context.Context, throttle func(context.Context, int) 
 	if err != nil {
 		return 0, err
 	}
+	var undecided error
 	for i := range tables {
 		info := &tables[i]
 		met := suspects[tableName(info)]
@@ -53,12 +55,14 @@ func (r *BitRot) scrub(ctx context.Context, throttle func(context.Context, int) 
 			// The records of this part are sound, but what leads to them may not be.
 			err = r.replace(ctx, info, met)
 		}
-		if err != nil {
+		if errors.Is(err, errStillUnreadable) {
+			undecided = err
+		} else if err != nil {
 			return bytes, err
 		}
 	}
 	n, err := r.scrubBlobs(ctx, throttle, suspects)
-	return bytes + n, err
+	return bytes + n, cmp.Or(err, undecided)
 }
 
 // tableName returns the name of the file that a table, or this part of one, is in.
@@ -85,10 +89,14 @@ func (r *BitRot) readTable(ctx context.Context, t *table, throttle func(context.
 	path := filepath.Join(r.cfg.Dir, tableName(t.info))
 	f, err := r.disk.Open(path, vfs.SequentialReadsOption)
 	if errors.Is(err, fs.ErrNotExist) {
-		return 0, nil // a compaction has replaced it
+		if r.live(t.info) { // otherwise a compaction has replaced it
+			t.damage = err
+		}
+		return 0, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("scrub %s: %w", path, err)
+		t.damage = err
+		return 0, r.unlessDamage(tableName(t.info), err)
 	}
 	throttled := &throttledFile{File: f, ctx: ctx, throttle: throttle}
 	readable, err := sstable.NewSimpleReadable(throttled)
@@ -96,10 +104,7 @@ func (r *BitRot) readTable(ctx context.Context, t *table, throttle func(context.
 		return 0, errors.Join(fmt.Errorf("scrub %s: %w", path, err), f.Close())
 	}
 	t.damage = t.read(ctx, readable, r.options.MakeReaderOptions())
-	if throttled.failed != nil {
-		return throttled.read, fmt.Errorf("scrub %s: %w", path, throttled.failed)
-	}
-	return throttled.read, ctx.Err()
+	return throttled.read, cmp.Or(r.unlessDamage(tableName(t.info), throttled.failed), ctx.Err())
 }
 
 // replace has a compaction rewrite a table whose records are sound, but not what leads to them. If that

@@ -79,15 +79,19 @@ func (r *BitRot) checkBlob(ctx context.Context, file blobFile, throttle func(con
 		}
 		b.damage = err
 	case err != nil:
-		return 0, fmt.Errorf("scrub %s: %w", file.name, err)
+		if err := r.unlessDamage(file.name, err); err != nil {
+			return 0, err
+		}
+		b.damage = err
 	default:
 		defer f.Close()
 		throttled := &throttledFile{File: f, ctx: ctx, throttle: throttle}
 		if b.reader, b.damage = newBlobReader(ctx, throttled); b.damage == nil {
 			b.damage = readBlocks(ctx, b.reader)
 		}
-		if bytes = throttled.read; throttled.failed != nil || b.damage == nil {
-			return bytes, throttled.failed
+		bytes = throttled.read
+		if err := r.unlessDamage(file.name, throttled.failed); err != nil || b.damage == nil {
+			return bytes, err
 		}
 	}
 	return bytes, r.eachTableOf(file, func(t *table) error {

@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
 // Errors of this package. Others come from Pebble and the file system.
@@ -57,8 +58,7 @@ type Config struct {
 	RecordCacheBytes int64
 	// MemTableBytes is the size of one memtable. Default 32 MiB.
 	MemTableBytes uint64
-	// MinBlobBytes is the size from which records are kept in blob files. Software that does not know such files refuses the
-	// directory from then on. 0: none are written.
+	// MinBlobBytes is the size from which records are kept in blob files. Default, and at most: 2 MiB.
 	MinBlobBytes int
 	// VersionCacheEntries bounds the cache of versions. Default 131072.
 	VersionCacheEntries int
@@ -67,15 +67,14 @@ type Config struct {
 	// needed. Default 1 Mi.
 	TreeLeaves int64
 	// MarkInterval is how often the sync marker of the write-ahead log is written while
-	// there are commits. A lost tail of commits younger than this goes unnoticed
-	// after a crash; a clean stop leaves no such window. Default 50 ms.
+	// there are commits. The loss of commits younger than this can go unnoticed
+	// after a power failure. Default 50 ms.
 	MarkInterval time.Duration
 	// MinFreeBytes is the free space below which records are refused. 0: a
 	// twentieth of the disk, at most 1 GiB. A file BALLAST takes more, the space of four memtables,
 	// at most a 16th of the disk. It is deleted when space runs out all the same.
 	MinFreeBytes uint64
-	// RetryDelay is how long flushes and compactions back off after one that found damage or no
-	// space. Default 1 s.
+	// RetryDelay is how long flushes and compactions back off after one that has failed. Default 1 s.
 	RetryDelay time.Duration
 	Logger     *slog.Logger
 	// Background counts flushes, compactions and long scans. May be nil.
@@ -110,6 +109,8 @@ type Store struct {
 	Sizes LiveSizes
 	// GC keeps the promises and GC certificates under which dead records are removed.
 	GC GC
+	// Pending lists the keys whose last writes may not be complete.
+	Pending PendingKeys
 	// Logs are the logs of changes that watches read.
 	Logs Logs
 	// BitRot finds damaged bytes and cuts them out. Quarantines are the ranges of keys that are refused
@@ -136,7 +137,7 @@ type Store struct {
 // ErrInUse, ErrNotOurs, ErrNewerFormat, ErrCorrupt, or the file system's; each
 // names the path.
 func Open(cfg Config) (*Store, error) {
-	if err := cfg.FS.MkdirAll(cfg.Dir, 0o755); err != nil {
+	if err := pebbledir.MakeDir(cfg.FS, cfg.Dir); err != nil {
 		return nil, fmt.Errorf("make data directory %s: %w", cfg.Dir, err)
 	}
 	lock, err := pebble.LockDirectory(cfg.Dir, cfg.FS)
@@ -179,12 +180,18 @@ func newStore(cfg Config) *Store {
 	s.latches.background = cfg.Background
 	e := &s.engine
 	e.cfg, e.disk = cfg, cfg.FS
-	e.cfg.FS = tableFS{walFS{vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull), e}, s}
+	files := vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull)
+	if !mutant.On("synced-bytes-unchecked") {
+		files = pebbledir.WithChecksums(files)
+	}
+	e.cfg.FS = tableFS{walFS{files, e}, s}
 	e.closing, e.stop = context.WithCancel(context.Background())
 	e.compacting, e.dbClosing = newChanMutex(), make(chan struct{})
 	e.inputBuffers = newInputBuffers()
 	e.toMark = make(chan struct{}, 1)
 	e.inflight.commits = map[*Commit]time.Time{}
+
+	e.failureLog.Interval = time.Minute
 
 	s.Disk.engine = e
 	s.Disk.pacer.changed = make(chan struct{}, 1)
@@ -199,40 +206,38 @@ func newStore(cfg Config) *Store {
 	s.GC.applies.current.Store(newCohort())
 	s.Sizes.store, s.Trees.sizes = s, &s.Sizes
 	s.Logs.store, s.Logs.writing = s, newChanMutex()
-	s.Quarantines.engine = e
+	s.Quarantines.engine, s.Pending.engine = e, e
 	r := &s.BitRot
 	r.engine, r.latches, r.trees, r.gc, r.quarantines = e, s.latches, &s.Trees, &s.GC, &s.Quarantines
 	r.logs, e.readFailed = &s.Logs, r.reportBlobDamage
 	r.damaged, r.attention = make(chan struct{}), make(chan struct{}, 1)
 	r.checking = newChanMutex()
-	r.suspects.tables = map[string]string{}
+	r.suspects.tables, r.suspects.unreadable = map[string]string{}, map[string]unreadable{}
 	return s
 }
 
 // load opens the database, and reads into memory what the parts keep there.
 func (s *Store) load() error {
-	if into, err := asideInto(s.disk, s.cfg.Dir); err != nil {
-		return err
-	} else if into != "" {
-		return fmt.Errorf("%w: the store in %s was being moved to %s", ErrCorrupt, s.cfg.Dir, into)
+	if err := pebbledir.CheckNotMoving(s.disk, s.cfg.Dir); err != nil {
+		return s.openError(err)
 	}
-	format, err := checkFormat(s.disk, s.cfg.Dir)
+	format, err := s.checkFormat()
 	if err != nil {
 		return err
 	}
-	fresh, needed := format == 0, formatTables
-	if s.cfg.MinBlobBytes > 0 {
-		needed = formatBlobs
+	if err := pebbledir.RevealMissing(s.disk, s.cfg.Dir); err != nil {
+		return s.openError(err)
 	}
-	if !fresh && format < needed { // first, since Pebble flushes its log when it is opened
-		if err := writeFormat(s.disk, s.cfg.Dir, needed); err != nil {
+	fresh := format == 0
+	if !fresh && format < formatBlobs { // first, since Pebble flushes its log when it is opened
+		if err := writeFormat(s.disk, s.cfg.Dir, formatBlobs); err != nil {
 			return err
 		}
 	}
 	if fresh {
 		// A new store's first log has no sync offsets, and so cannot tell a flipped
 		// byte from its end. The second open starts a log that can.
-		if err := s.openPebble(); err != nil {
+		if err := s.openPebble(mayCreate); err != nil {
 			return err
 		}
 		err := s.db.Close()
@@ -241,10 +246,13 @@ func (s *Store) load() error {
 			return fmt.Errorf("create store in %s: %w", s.cfg.Dir, err)
 		}
 	}
-	if err := s.openPebble(); err != nil {
+	if err := s.openPebble(mustExist); err != nil {
 		return err
 	}
 	s.opened.Store(true)
+	if err := s.checkBlobsExist(); err != nil {
+		return err
+	}
 	var markErr error
 	if s.marker, markErr = openMarker(s.cfg.FS, s.cfg.Dir); markErr != nil && !errors.Is(markErr, errNoMarker) {
 		return markErr
@@ -253,7 +261,7 @@ func (s *Store) load() error {
 		return err
 	}
 	if fresh {
-		if err := writeFormat(s.disk, s.cfg.Dir, needed); err != nil {
+		if err := writeFormat(s.disk, s.cfg.Dir, formatBlobs); err != nil {
 			return err
 		}
 	}
@@ -264,7 +272,7 @@ func (s *Store) load() error {
 	if !mutant.On("latest-after-restart") {
 		s.latches.raise(newest)
 	}
-	err = errors.Join(s.dropIngests(), s.Hints.load(), s.Dirty.load(), s.GC.load(), s.Logs.load(), s.Quarantines.load())
+	err = errors.Join(s.dropIngests(), s.Hints.load(), s.Dirty.load(), s.GC.load(), s.Logs.load(), s.Quarantines.load(), s.Pending.load())
 	if len(s.Quarantines.List()) > 0 {
 		chans.Signal(s.BitRot.attention)
 	}
@@ -274,11 +282,6 @@ func (s *Store) load() error {
 // Meta returns what SetMeta stored under a name. Errors are ErrNotFound,
 // ErrCorrupt or Pebble's.
 func (s *Store) Meta(name string) ([]byte, error) { return s.get(metaKey(name)) }
-
-// Operations counts the reads and writes of single records.
-func (s *Store) Operations() uint64 {
-	return s.reads.cached.Load() + s.reads.stored.Load() + s.writes.Load()
-}
 
 // Metrics returns Pebble's own figures.
 func (s *Store) Metrics() *pebble.Metrics {

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -16,7 +17,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/slowness"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/sys/latency"
 )
 
 // markerName is the file beside the store that vouches for the write-ahead log.
@@ -46,7 +49,8 @@ type syncMarker struct {
 
 // Encoding of one slot: magic(4) format(1) flags(1) seq(8) tail(8)
 // reserved(8) crc32c(4), big-endian. The slots lie a page apart, so that a torn
-// write harms one of them at most.
+// write harms one of them at most. Each has its marker twice in a row: after a flipped bit, the older slot would be taken for the newest one,
+// and timestamps that were issued would count as free.
 const (
 	markerMagic    = "KVMK"
 	markerFormat   = 1
@@ -103,6 +107,7 @@ type markerFile struct {
 	file vfs.File
 	// writing is when the present write began, or nil.
 	writing atomic.Pointer[time.Time]
+	writes  latency.Meter
 	// current is on disk. Reading it does not wait for a write.
 	current atomic.Pointer[syncMarker]
 	// risen is signalled once update has written the file.
@@ -124,26 +129,47 @@ func openMarker(fs vfs.FS, dir string) (*markerFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	m, newest := &markerFile{file: f, risen: make(chan struct{}, 1)}, syncMarker{}
-	found := false
-	for slot := range int64(2) {
-		b := make([]byte, markerLen)
-		if _, err := f.ReadAt(b, slot*markerStride); err != nil && !errors.Is(err, io.EOF) {
-			return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), f.Close())
-		}
-		got, err := decodeMarker(b)
-		if errors.Is(err, ErrNewerFormat) {
-			return nil, errors.Join(fmt.Errorf("%s: %w", path, err), f.Close())
-		}
-		if err == nil && (!found || got.seq > newest.seq) {
-			newest, found = got, true
-		}
+	m := &markerFile{file: f, risen: make(chan struct{}, 1)}
+	newest, err := readMarker(f)
+	if err != nil && !errors.Is(err, errNoMarker) {
+		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), f.Close())
 	}
 	m.current.Store(&newest)
-	if !found {
-		return m, errNoMarker
+	return m, err
+}
+
+// readMarker returns the newest marker of a file. The first marker goes into the second slot, so a file that ends before that was cut short.
+func readMarker(f vfs.File) (newest syncMarker, _ error) {
+	b := make([]byte, markerStride+2*markerLen)
+	n, err := f.ReadAt(b, 0)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return syncMarker{}, err
 	}
-	return m, nil
+	result := errNoMarker
+	for _, at := range []int{0, markerLen, markerStride, markerStride + markerLen} {
+		got, err := decodeMarker(b[at : at+markerLen])
+		if errors.Is(err, ErrNewerFormat) {
+			return syncMarker{}, err
+		}
+		if err == nil && got.seq >= newest.seq {
+			newest, result = got, nil
+		}
+	}
+	if n < markerStride+markerLen {
+		return syncMarker{}, errNoMarker
+	}
+	return newest, result
+}
+
+// hasMarker reports whether a directory has the sync marker of a node.
+func hasMarker(fs vfs.FS, dir string) bool {
+	f, err := fs.Open(filepath.Join(dir, markerName))
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	_, err = readMarker(f)
+	return err == nil
 }
 
 // update changes the marker and returns when it is on disk. It writes nothing when
@@ -164,25 +190,34 @@ func (m *markerFile) update(change func(*syncMarker)) error {
 // probeInterval is how often the marker is written at least.
 const probeInterval = 5 * time.Second
 
-// probeDisk writes the marker as it is unless it was written within probeInterval, so that an idle node
-// notices a disk that no longer takes writes. It returns how long to wait before the next call.
+// probeDisk writes the marker as it is unless it was written within probeInterval, so that an idle node notices a disk that is slow or
+// no longer takes writes. After a slow write the next one follows soon. probeDisk returns how long to wait before the next call.
 func (m *markerFile) probeDisk() (wait time.Duration, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if rest := probeInterval - time.Since(m.mu.synced); rest > 0 {
+	if rest := m.probePause() - time.Since(m.mu.synced); rest > 0 {
 		return rest, nil
 	}
-	return probeInterval, m.write(m.load())
+	err = m.write(m.load())
+	return m.probePause(), err
+}
+
+func (m *markerFile) probePause() time.Duration {
+	if m.writes.Last() >= slowness.Threshold {
+		return slowness.Interval
+	}
+	return probeInterval
 }
 
 // write writes the next marker and returns when it is on disk.
 // REQUIRES: m.mu is held.
 func (m *markerFile) write(next syncMarker) error {
-	began := time.Now()
+	began := m.writes.Begin()
+	defer m.writes.End(began)
 	m.writing.Store(&began)
 	defer m.writing.Store(nil)
 	next.seq++
-	if _, err := m.file.WriteAt(next.encode(), int64(next.seq%2)*markerStride); err != nil {
+	if _, err := m.file.WriteAt(bytes.Repeat(next.encode(), 2), int64(next.seq%2)*markerStride); err != nil {
 		return fmt.Errorf("write %s: %w", markerName, err)
 	}
 	if err := m.file.SyncData(); err != nil {

@@ -9,11 +9,13 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
@@ -262,17 +264,13 @@ func TestOpenRefuses(t *testing.T) {
 			putFile(t, fs, "data/holiday.jpg", nil)
 		}, ErrNotOurs, "holiday.jpg"},
 		{"an orchestrator's directory", func(t *testing.T, fs vfs.FS) {
-			closeStore(t, open(t, fs))
+			noError(t, fs.MkdirAll("data", 0o755))
 			putFile(t, fs, "data/FORMAT", []byte("kvasir orchestrator 1\n"))
 		}, ErrNotOurs, "orchestrator"},
 		{"a newer format", func(t *testing.T, fs vfs.FS) {
 			closeStore(t, open(t, fs))
-			putFile(t, fs, "data/FORMAT", []byte("kvasir node 3\n"))
+			putFile(t, fs, "data/FORMAT", []byte("kvasir node 10\n"))
 		}, ErrNewerFormat, filepath.Join("data", "FORMAT")},
-		{"a damaged format file", func(t *testing.T, fs vfs.FS) {
-			closeStore(t, open(t, fs))
-			putFile(t, fs, "data/FORMAT", []byte("kvasir node x\n"))
-		}, ErrCorrupt, filepath.Join("data", "FORMAT")},
 		{"a newer mark", func(t *testing.T, fs vfs.FS) {
 			closeStore(t, open(t, fs))
 			b := syncMarker{seq: 1 << 40}.encode()[:markerLen-4]
@@ -323,6 +321,61 @@ func TestOpenRefuses(t *testing.T) {
 				t.Error("the refused directory stays locked")
 			}
 		})
+	}
+}
+
+// The file FORMAT says nothing that the other files do not. No damage of it is taken for a newer format, or for another program's directory.
+func TestADamagedFormatFileIsWrittenAgain(t *testing.T) {
+	fs := filled(t, false)
+	whole := readFile(t, fs, "data/FORMAT")
+	for bit := range 8 * len(whole) {
+		flipped := slices.Clone(whole)
+		flipped[bit/8] ^= 1 << (bit % 8)
+		for _, damaged := range [][]byte{flipped, whole[:bit/8]} {
+			putFile(t, fs, "data/FORMAT", damaged)
+			s := open(t, fs)
+			if n := count(t, s, 1, 7); n != 500 || s.LostTail() != "" {
+				t.Fatalf("with %q: %d records, %s", damaged, n, s.LostTail())
+			}
+			closeStore(t, s)
+		}
+	}
+}
+
+// Pebble would forget the last flush, and delete its table. The sync marker does not show that, because the next log is whole.
+func TestAFlippedBitAtTheEndOfTheManifest(t *testing.T) {
+	fs := vfs.NewCrashableMem()
+	s := open(t, fs)
+	defer closeStore(t, s)
+	put(t, s, write("balance", value(1, "1000")))
+	noError(t, s.db.Flush())
+	put(t, s, write("other", value(2, "1")))
+	killed := fs.CrashClone(vfs.CrashCloneCfg{})
+	found, err := pebble.Peek("data", killed)
+	noError(t, err)
+	flip(t, killed, found.ManifestFilename, len(readFile(t, killed, found.ManifestFilename))-1)
+	if again, err := Open(testConfig(t, killed)); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("error = %v, want ErrCorrupt", err)
+		closeStore(t, again)
+	}
+}
+
+// The older slot of the marker has an earlier reservation, so a flipped bit must not bring it back.
+func TestAFlippedBitDoesNotSetTheMarkerBack(t *testing.T) {
+	fs := vfs.NewCrashableMem()
+	s := open(t, fs)
+	defer closeStore(t, s)
+	for _, reserved := range []hlc.Timestamp{100, 200} { // one in each slot
+		noError(t, s.ReserveClock(reserved))
+		for _, at := range []int{9, markerLen + 9, markerStride + 9, markerStride + markerLen + 9} {
+			killed := fs.CrashClone(vfs.CrashCloneCfg{})
+			flip(t, killed, "data/MARK", at)
+			again := open(t, killed)
+			if got := again.Reserved(); got != reserved || again.LostTail() != "" {
+				t.Errorf("with a flip at %d: reserved is %d, want %d; %s", at, got, reserved, again.LostTail())
+			}
+			closeStore(t, again)
+		}
 	}
 }
 

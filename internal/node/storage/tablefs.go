@@ -3,6 +3,7 @@ package storage
 import (
 	"bufio"
 	"errors"
+	"io"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -13,7 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/sys/background"
 )
 
-// tableFS chooses how Pebble's tables and blob files are read and written, and slows Pebble down after damage or a lack of space.
+// tableFS chooses how Pebble's tables and blob files are read and written, and slows Pebble down after a failure.
 type tableFS struct {
 	vfs.FS
 	store *Store
@@ -67,26 +68,28 @@ func (t tableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := t.FS.Open(name, opts...)
 	switch {
 	case err != nil:
+		t.store.BitRot.noteReadError(name, err)
 		return nil, err
 	case sequential:
 		f = t.store.inputBuffers.attach(f)
 	default:
 		f = t.withColdReads(f, name)
 	}
-	return &tableFile{f, &t.store.engine, name}, nil
+	return &tableFile{f, &t.store.BitRot, name}, nil
 }
 
-// tableFile is a table that is being read. It reports I/O errors, as Pebble does only for damage.
+// tableFile is a table or blob file that is being read. It reports I/O errors, as Pebble does only for damage.
 type tableFile struct {
 	vfs.File
-	engine *engine
+	bitRot *BitRot
 	path   string
 }
 
 func (f *tableFile) ReadAt(b []byte, at int64) (int, error) {
 	n, err := f.File.ReadAt(b, at)
-	if err != nil {
-		f.engine.tableReadFailed(f.path, err)
+	if err != nil && (err != io.EOF || n < len(b)) {
+		f.bitRot.tableReadFailed(f.path, err)
+		f.bitRot.noteReadError(f.path, err)
 	}
 	return n, err
 }

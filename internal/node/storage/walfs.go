@@ -3,7 +3,6 @@ package storage
 import (
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -89,9 +88,9 @@ func (f walFile) Sync() error  { return f.checkWAL(f.File.Sync()) }
 func (f walFile) Close() error { return f.checkWAL(f.File.Close()) }
 
 func (f walFile) SyncData() error {
-	began := time.Now()
+	began := f.logSyncs.Begin()
 	err := f.File.SyncData()
-	f.groupCommit.synced.Store(int64(time.Since(began)))
+	f.groupCommit.synced.Store(int64(f.logSyncs.End(began)))
 	return f.checkWAL(err)
 }
 

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
 func count(t *testing.T, s *Store, namespace, vnode uint32) int {
@@ -74,11 +76,11 @@ func TestSetAside(t *testing.T) {
 		t.Fatalf("of an open store: %v", err)
 	}
 	closeStore(t, s)
-	if HasAside(fs, "data") {
+	if pebbledir.HasAside(fs, "data") {
 		t.Error("something is aside before anything was set aside")
 	}
 	for _, name := range []string{"audit.log", "audit-2026-12-22T06-35-27.123.log"} {
-		if err := writeLine(fs, "data", name, "who did what"); err != nil {
+		if err := pebbledir.WriteLine(fs, "data", name, "who did what"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -96,13 +98,13 @@ func TestSetAside(t *testing.T) {
 		t.Errorf("what was set aside has %d records, want 500", n)
 	}
 	closeStore(t, aside)
-	if !HasAside(fs, "data") {
+	if !pebbledir.HasAside(fs, "data") {
 		t.Error("nothing is aside")
 	}
-	if err := ForgetAside(fs, "data"); err != nil {
+	if err := pebbledir.ForgetAside(fs, "data"); err != nil {
 		t.Fatal(err)
 	}
-	if HasAside(fs, "data") {
+	if pebbledir.HasAside(fs, "data") {
 		t.Error("something is aside after it was forgotten")
 	}
 	names, err := fs.List("data")

@@ -23,6 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
+	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
@@ -31,9 +32,6 @@ import (
 const (
 	// interval is the pause between two passes over all places, and shortInterval that after a pass which has deleted something.
 	interval, shortInterval = 5 * time.Second, 250 * time.Millisecond
-	// restFactor says how long the sweeper rests after a search that has found nothing: this many times as long as that took. The more
-	// garbage it finds, the less it rests, so it keeps up with any load.
-	restFactor = 19
 	// A batch has at most batchPages and about batchBytes, and is found among batchRecords, most of which may be tombstones.
 	batchBytes   = 4 << 20
 	batchRecords = 20_000
@@ -52,6 +50,8 @@ type Config struct {
 	NowMillis   func() int64
 	Logger      *slog.Logger
 	Metrics     prometheus.Registerer
+	// Pacer is that of the node. Default: one that sees no clients.
+	Pacer *pace.Pacer
 }
 
 // Sweeper sweeps the partitions whose rounds this node runs.
@@ -64,6 +64,7 @@ type Sweeper struct {
 
 // New returns a sweeper. Run does the work.
 func New(cfg Config) *Sweeper {
+	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	s := &Sweeper{cfg: cfg, swept: prometheus.NewCounter(prometheus.CounterOpts{
 		Namespace: "kvasir", Subsystem: "partition", Name: "swept_pages_total", Help: "Pages that were deleted after their collections.",
 	})}
@@ -78,7 +79,8 @@ func (s *Sweeper) Run(ctx context.Context) {
 		if err != nil && !failing && ctx.Err() == nil {
 			s.cfg.Logger.Warn("cannot free the space of deleted collections for the moment", "err", err)
 		}
-		if failing, pause = err != nil, interval; s.deleted.Swap(false) {
+		failing, pause = err != nil, pace.Interval(interval, len(s.cfg.Topology().Namespaces))
+		if s.deleted.Swap(false) {
 			pause = shortInterval
 		}
 	}
@@ -158,9 +160,10 @@ func (s *Sweeper) SweepPages(ctx context.Context, ns *topology.Namespace, p stor
 		for start != nil && err == nil && !b.full() {
 			start, err = s.search(ns, p, start, &b)
 		}
-		rest := time.Duration(restFactor * b.inVain() * float64(time.Since(began)))
+		// The more garbage a search finds, the less the sweeper rests, so it keeps up with any load.
+		wasted := time.Duration(b.inVain() * float64(time.Since(began)))
 		if err = cmp.Or(err, s.run(ctx, ns, &b)); start != nil {
-			chans.Await(ctx, time.After(rest))
+			s.cfg.Pacer.Yield(ctx, pace.SweepPages, wasted, nil)
 		}
 	}
 	return err

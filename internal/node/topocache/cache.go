@@ -412,10 +412,11 @@ func (t *Cache) refetched(address string, known, full *topology.Topology) {
 		"server", address, "epoch", topology.EpochString(full.Epoch), "settings", topology.DescribeChanges(topology.DiffSettings(known.Settings, full.Settings)))
 }
 
-// orchestrators returns the addresses of all known orchestrators, each once.
+// orchestrators returns the addresses of all known orchestrators, each once. The configured ones come last: they may have been
+// replaced, and a request would use up its time with machines that no longer exist.
 func orchestrators(seeds []string, t *topology.Topology) (out []string) {
 	known := topology.Convert(t.Orchestrators, func(o topology.Orchestrator) string { return o.Address })
-	for _, address := range slices.Concat(seeds, known) {
+	for _, address := range slices.Concat(known, seeds) {
 		if !slices.Contains(out, address) {
 			out = append(out, address)
 		}

@@ -137,7 +137,7 @@ func TestWatchersHearOfNewHealth(t *testing.T) {
 
 func TestOrchestratorsAreListedOnce(t *testing.T) {
 	known := &topology.Topology{Orchestrators: []topology.Orchestrator{{Address: "b:1"}, {Address: "c:1"}}}
-	if got := orchestrators([]string{"a:1", "b:1", "a:1"}, known); !slices.Equal(got, []string{"a:1", "b:1", "c:1"}) {
+	if got := orchestrators([]string{"a:1", "b:1", "a:1"}, known); !slices.Equal(got, []string{"b:1", "c:1", "a:1"}) {
 		t.Errorf("addresses %v", got)
 	}
 }

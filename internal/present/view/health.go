@@ -5,10 +5,12 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // The results of health.
@@ -30,6 +32,8 @@ type HealthDoc struct {
 	ClocksOff       []display.Object `json:"clocks_off"`
 	// Limitations are what nodes that are up cannot do, such as storing values on a full disk.
 	Limitations []display.Object `json:"limitations"`
+	// SlowOrchestrators are those whose disks keep being slow.
+	SlowOrchestrators []display.Object `json:"slow_orchestrators,omitempty"`
 	// Disconnected are nodes that are up and cannot reach others that are up.
 	Disconnected []display.Object `json:"disconnected"`
 	// Spares are the data nodes that hold no data.
@@ -55,6 +59,8 @@ type HealthDoc struct {
 	Provisioner []string `json:"provisioner,omitempty"`
 	// Standbys has a sentence for each one that is far behind.
 	Standbys []string `json:"standbys,omitempty"`
+	// CapacityWarnings say what cannot move, or could not after a failure, for lack of nodes or disk space. They do not change the status.
+	CapacityWarnings []string `json:"capacity_warnings,omitempty"`
 	// BackupProblems say what is wrong with the regular backups. They do not change the status.
 	BackupProblems []string             `json:"backup_problems"`
 	Namespaces     []NamespaceHealthDoc `json:"namespaces"`
@@ -79,6 +85,9 @@ func (v *Cluster) Assess() HealthDoc {
 	for _, n := range v.All() {
 		d.addNode(n, n.Availability())
 	}
+	for _, o := range v.Orchestrators {
+		d.addOrchestrator(o.GetStatus())
+	}
 	availability := v.Evaluator(func(*Node) bool { return true })
 	for _, c := range availability.Cuts() {
 		node, from := v.Topology.NodeName(c.Node), topology.Convert(c.From, v.Topology.NodeName)
@@ -95,12 +104,13 @@ func (v *Cluster) Assess() HealthDoc {
 		}
 	}
 	d.remarks = slices.Concat(d.remarks, d.Provisioner, d.Standbys)
+	d.CapacityWarnings = v.capacityWarnings()
 	d.Namespaces = NamespaceHealth(v.Topology, availability)
 	v.assessReplicas(&d)
 	if d.lacksReplicas {
 		d.Status = HealthDegraded
 	}
-	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems) > 0 || slices.ContainsFunc(d.Links, LinkDoc.Interrupted) {
+	if len(d.NodesDown)+len(d.Limitations)+len(d.Disconnected)+len(d.ControlProblems)+len(d.SlowOrchestrators) > 0 || slices.ContainsFunc(d.Links, LinkDoc.Interrupted) {
 		d.Status = HealthDegraded
 	}
 	if slices.ContainsFunc(d.Links, LinkDoc.FarBehind) || len(d.Standbys) > 0 || slices.ContainsFunc(d.Troubles, troubleDoc.full) {
@@ -132,6 +142,7 @@ func (v *Cluster) summary(d *HealthDoc) string {
 	} else if d.Slow() {
 		service += ", but some requests are slow"
 	}
+	slow := v.NamesOf(func(n *Node) bool { return n.Status.GetSlowForMs() > 0 })
 	switch down := v.NamesOf(func(n *Node) bool { return n.Down() != "" }); {
 	case !v.Topology.Formed():
 		return "the ring has not formed yet; no key can be read or written"
@@ -147,6 +158,12 @@ func (v *Cluster) summary(d *HealthDoc) string {
 		return "the cluster cannot be changed; " + service
 	case len(d.Disconnected) > 0:
 		return "some nodes cannot reach each other; " + service
+	case len(slow) == 1:
+		return slow[0] + " is slow; " + service
+	case len(slow) > 1:
+		return display.Plural(len(slow), "node") + " are slow; " + service
+	case len(d.SlowOrchestrators) > 0:
+		return "an orchestrator has a slow disk; " + service
 	case len(d.Limitations) > 0:
 		return "some nodes refuse a part of their work; " + service
 	case slices.ContainsFunc(d.Links, LinkDoc.Interrupted):
@@ -183,6 +200,16 @@ func (d *HealthDoc) addNode(n *Node, s topology.Availability) {
 	for _, text := range n.Remarks() {
 		d.remarks = append(d.remarks, fmt.Sprintf("node %s %s", n.Name, text))
 	}
+}
+
+// addOrchestrator adds the problems of an orchestrator.
+func (d *HealthDoc) addOrchestrator(s *adminv1.OrchestratorStatus) {
+	if s.GetSlowForMs() == 0 {
+		return
+	}
+	d.SlowOrchestrators = append(d.SlowOrchestrators, display.Object{"orchestrator", s.GetName(), "sync_ms", s.GetSlowSyncMs()})
+	d.remarks = append(d.remarks, fmt.Sprintf("orchestrator %s has a slow disk: a sync takes %s; check whether the volume is throttled, shared or failing",
+		s.GetName(), time.Duration(s.GetSlowSyncMs())*time.Millisecond))
 }
 
 // spares returns the data nodes that hold no data, except for drained ones.
@@ -238,7 +265,7 @@ func (d *HealthDoc) served() []string {
 
 // Advice says what people should do.
 func (d *HealthDoc) Advice() []string {
-	out := Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
+	zones := Alike(d.Namespaces, func(ns *NamespaceHealthDoc) []string {
 		if ns.SharingZones == 0 {
 			return nil
 		}
@@ -246,6 +273,7 @@ func (d *HealthDoc) Advice() []string {
 			"kvctl ring plan shows the moves that correct this",
 			ns.SharingZones, display.Plural(ns.Vnodes, "vnode"))}
 	})
+	out := slices.Concat(d.CapacityWarnings, zones)
 	out = append(out, slices.Concat(topology.Convert(d.Troubles[:min(len(d.Troubles), maxNamed)], troubleDoc.advice)...)...)
 	if more := len(d.Troubles) - maxNamed; more > 0 {
 		out = append(out, display.Plural(more, "more namespace")+" like these: see kvctl health -o json")

@@ -168,12 +168,27 @@ func traitsOfStore(traits Traits, args [][]byte) Traits {
 	return traits
 }
 
-// Awaited returns the keys that a command with the trait Blocks may wait for, and whether one change can serve all who wait.
-func (cmd *Command) Awaited(args [][]byte) (keys [][]byte, all bool) {
+// Awaited returns the keys that a command with the trait Blocks may wait for, and whether they are streams.
+func (cmd *Command) Awaited(args [][]byte) (keys [][]byte, streams bool) {
 	if cmd.Last == 2 { // a move waits for its source
 		return args[1:2], false
 	}
 	return cmd.Keys(args), cmd.streams
+}
+
+// Rivals names the waiters that compete with a blocked command for the same elements, of whom only one can be served by each. It is "" for
+// XREAD, which takes nothing away.
+func (cmd *Command) Rivals(args [][]byte) string {
+	switch {
+	case strings.HasPrefix(cmd.Name, "bz"):
+		return "sorted set"
+	case !cmd.streams:
+		return "list"
+	}
+	if at := slices.IndexFunc(args[:len(args)-1], func(word []byte) bool { return is(word, "group") }); at >= 0 && cmd.Name == "xreadgroup" {
+		return "group " + string(args[at+1])
+	}
+	return ""
 }
 
 // PopFrom returns a blocking pop of several keys for only one of them, and nil for other commands.

@@ -50,8 +50,9 @@ type Queues struct {
 
 type queue struct {
 	Probe
-	waiters list.List
-	turn    *list.Element
+	// lines has the waiters by their rivals. Only the first of a line is woken, and wakes the next one when it has been served.
+	lines map[string]*list.List
+	turn  *list.Element
 	// state is what the last probe has found.
 	state State
 }
@@ -76,13 +77,14 @@ const (
 type Waiter struct {
 	queues *Queues
 	places map[Key]*list.Element
-	shares bool
+	rivals string
 	woken  chan struct{}
 }
 
-// Join adds a waiter, which must Leave. It has to join before its first try. One that shares leaves what it finds to others, too.
-func (q *Queues) Join(namespace string, keys [][]byte, shares bool) *Waiter {
-	w := &Waiter{q, map[Key]*list.Element{}, shares, make(chan struct{}, 1)}
+// Join adds a waiter, which must Leave. It has to join before its first try. Waiters with the same rivals compete for the same
+// elements. Those with "" take nothing away from each other.
+func (q *Queues) Join(namespace string, keys [][]byte, rivals string, streams bool) *Waiter {
+	w := &Waiter{q, map[Key]*list.Element{}, rivals, make(chan struct{}, 1)}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.of == nil {
@@ -91,25 +93,38 @@ func (q *Queues) Join(namespace string, keys [][]byte, shares bool) *Waiter {
 	for _, key := range keys {
 		k := KeyOf(namespace, key)
 		if q.of[k] == nil {
-			q.of[k] = &queue{Probe: Probe{namespace, append([]byte(nil), key...)}}
+			q.of[k] = &queue{Probe: Probe{namespace, append([]byte(nil), key...)}, lines: map[string]*list.List{}}
 			q.of[k].turn = q.turns.PushBack(q.of[k])
 		}
-		if shares && q.of[k].state == Absent {
+		if streams && q.of[k].state == Absent {
 			q.of[k].state = unknown
 		}
+		if q.of[k].lines[rivals] == nil {
+			q.of[k].lines[rivals] = list.New()
+		}
 		if w.places[k] == nil {
-			w.places[k] = q.of[k].waiters.PushBack(w)
+			w.places[k] = q.of[k].lines[rivals].PushBack(w)
 		}
 	}
 	return w
 }
 
-// Wake wakes the waiters of a key, up to the first one that does not share.
+// Wake wakes those waiters of a key that a new element may serve.
 func (q *Queues) Wake(k Key) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if queue := q.of[k]; queue != nil {
-		for e := queue.waiters.Front(); e != nil && e.Value.(*Waiter).wake(); e = e.Next() {
+		queue.wake()
+	}
+}
+
+func (q *queue) wake() {
+	for rivals, line := range q.lines {
+		for e := line.Front(); e != nil; e = e.Next() {
+			e.Value.(*Waiter).wake()
+			if rivals != "" {
+				break
+			}
 		}
 	}
 }
@@ -125,24 +140,21 @@ func (q *Queues) Due() (due []Probe) {
 	return due
 }
 
-// Found notes the result of a probe, and wakes all waiters of the key if that has changed.
+// Found notes the result of a probe, and does what Wake does if that has changed.
 func (q *Queues) Found(k Key, state State) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if queue := q.of[k]; queue != nil && queue.state != state {
 		queue.state = state
-		for e := queue.waiters.Front(); e != nil; e = e.Next() {
-			e.Value.(*Waiter).wake()
-		}
+		queue.wake()
 	}
 }
 
-func (w *Waiter) wake() (shares bool) {
+func (w *Waiter) wake() {
 	select {
 	case w.woken <- struct{}{}:
 	default:
 	}
-	return w.shares
 }
 
 // Leave wakes those that become the first of their queues, since there may be more for them, unless the waiter has left for lack of any.
@@ -151,10 +163,15 @@ func (w *Waiter) Leave(inVain bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for k, place := range w.places {
-		if next := place.Next(); place.Prev() == nil && next != nil && (!inVain || len(w.woken) > 0) {
+		if next := place.Next(); w.rivals != "" && place.Prev() == nil && next != nil && (!inVain || len(w.woken) > 0) {
 			next.Value.(*Waiter).wake()
 		}
-		if q.of[k].waiters.Remove(place); q.of[k].waiters.Len() == 0 {
+		lines := q.of[k].lines
+		lines[w.rivals].Remove(place)
+		if lines[w.rivals].Len() == 0 {
+			delete(lines, w.rivals)
+		}
+		if len(lines) == 0 {
 			q.turns.Remove(q.of[k].turn)
 			delete(q.of, k)
 		}

@@ -539,6 +539,12 @@ func startCluster(t *testing.T, dir string, nodes int) *processes {
 	if bin == "" {
 		t.Fatal("KVASIR_BIN says where kvnode and kvorch are: use the target of the Makefile")
 	}
+	return startClusterOf(t, bin, dir, nodes)
+}
+
+// startClusterOf is startCluster with the programs of a directory.
+func startClusterOf(t *testing.T, bin, dir string, nodes int) *processes {
+	t.Helper()
 	ctx := context.Background()
 	settings := devcluster.Settings{Nodes: nodes, Orchestrators: 1, Zones: devcluster.DefaultZones(nodes), Port: loopback.Base(t, 10*(nodes+1)) + 10}
 	c, err := devcluster.Create(ctx, dir, settings, devcluster.Options{BinDir: bin})
@@ -577,7 +583,7 @@ func startCluster(t *testing.T, dir string, nodes int) *processes {
 }
 
 // fill stores so many records with values of so many bytes.
-func (c *processes) fill(t *testing.T, records, size int) {
+func (c *processes) fill(t *testing.T, records, size int, opts ...client.CallOption) {
 	t.Helper()
 	var next atomic.Int64
 	var g errgroup.Group
@@ -593,7 +599,7 @@ func (c *processes) fill(t *testing.T, records, size int) {
 				for k := from; k < min(from+200, records); k++ {
 					ops = append(ops, client.Operation{Key: fmt.Appendf(nil, "user%016x", k), Value: randomValue(rng)[:size]})
 				}
-				results, err := c.Batch(context.Background(), ops)
+				results, err := c.Batch(context.Background(), ops, opts...)
 				for _, r := range results {
 					err = errors.Join(err, r.Err)
 				}

@@ -7,7 +7,7 @@ export KVASIR_BIN="$BIN"
 
 list() {
 	cat <<'END'
-make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first twelve.
+make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first thirteen.
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
@@ -20,6 +20,8 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
                PARTS=redis,wait,etcd,before BEFORE=other-bin ROUNDS=3
   neighbours   a quiet queue beside a busy namespace, and gets and puts of one namespace beside another version
                PARTS=threads,values,scripts,import,scans,exports,before BEFORE=other-bin ROUNDS=3 DURATION=8s
+  slowdisk     writers while the syncs of one node are slow, beside etcd with a slow leader; needs the right to attach strace
+               DURATION=8s
   backlog      each command on 1,000,000 members and on 200 MB, with its reply compared to that of Redis; needs root
                MEMBERS=1000000 MEMORY=2048 PARTS=small,large
   regions      quorums over three regions, and a link between two clusters
@@ -32,6 +34,8 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
                JOBS=10000 BACKLOG=100000 (0 leaves either out) SYSTEMS=kvasir,redis
   feed         what feeds and watches cost, the delay of a change beside etcd, and a consumer that comes back
                PARTS=puts,watches,latency,return DURATION=4s ROUNDS=3 WATCHES=1000 CHANGES=1000000 AWAY=1h
+  snapshots    the cost of a write, ordered changes and the time to take a snapshot, beside another version
+               BEFORE=other-bin; with RECORDS=1000000, scans instead
   follow       a follower of Redis: its copy, its lag under writes, its end and its memory; KEYS=1000000 RATE=10000 DURATION=60
   console      what the console costs idle processes, while nobody looks and with all pages open; DURATION=30s
   floors       what operations are made of, alone, and how far above that Kvasir is; DURATION=2s
@@ -39,7 +43,7 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
   doors        gets and puts by gRPC, the protocol of Redis and HTTP; DURATION=2s
   size         idle nodes, three nodes against nine, and many keys against few; DURATION=10s
   scale        what grows with nodes: plans, topologies, links, the control plane with hundreds of simulated nodes
-  namespaces   what empty namespaces cost three nodes and an orchestrator; NAMESPACES=10000
+  namespaces   what idle namespaces cost three nodes and an orchestrator; NAMESPACES=10000
   quorum       what callers wait for by quorum, two of five replicas far, and by read repair
                DURATION=4s ROUNDS=3 DELAY=20ms JSON=file
 END
@@ -78,6 +82,7 @@ partitions) peers "PARTS ROWS ROUNDS DURATION BEFORE" partitions -picture $pictu
 collections) servers='' peers "MEMBERS JOBS ROUNDS" collections -picture $pictures/collections.png ;;
 rounds) internal/test/install.sh redis-server redis-tools && peers "PARTS BEFORE ROUNDS" rounds -picture $pictures/rounds.png ;;
 neighbours) internal/test/install.sh redis-tools && servers='' peers "PARTS BEFORE ROUNDS DURATION" neighbours -picture $pictures/neighbours.png ;;
+slowdisk) internal/test/install.sh strace && peers DURATION slowdisk ;;
 backlog) internal/test/install.sh redis-server && servers='' peers "MEMBERS MEMORY PARTS" backlog ;;
 regions) servers='' peers "PARTS ROUNDS DURATION BEFORE" regions -picture $pictures/regions.png ;;
 nodes) servers='' peers "NODES PARTS CLIENTS BEFORE DURATION" nodes -picture $pictures/nodes.png ;;
@@ -97,6 +102,9 @@ floors)
 	KVASIR_MOVE_MIB=128 "$GO" test -tags "$TAGS" -count=1 -timeout 30m -v -run '^TestMoveRate$' ./internal/node/handoff ;;
 redis) KVASIR_REDIS_BENCH=${DURATION:-3s} tests TestRedis ;;
 doors) KVASIR_DOORS=${DURATION:-2s} tests TestDoors ;;
+snapshots)
+	result="$result${RECORDS:+-$RECORDS}"
+	KVASIR_BEFORE=${BEFORE:?the directory with the programs to compare with} KVASIR_RECORDS=${RECORDS:-0} tests TestSnapshots ;;
 size) KVASIR_SIZE=${DURATION:-10s} tests TestSize ;;
 scale) KVASIR_SCALE=1 tests 'TestScale|TestControlPlane' ;;
 namespaces) KVASIR_NAMESPACES=${NAMESPACES:-10000} tests TestNamespaces ;;

@@ -32,6 +32,7 @@ import (
 var requests = map[string]proto.Message{
 	"KVService/Get":                   &kvv1.GetRequest{Namespace: "shop", Key: []byte("k")},
 	"KVService/Scan":                  &kvv1.ScanRequest{Namespace: "shop"},
+	"KVService/Snapshot":              &kvv1.SnapshotRequest{Namespace: "shop"},
 	"KVService/Put":                   &kvv1.PutRequest{Namespace: "shop", Key: []byte("k"), Value: []byte("v")},
 	"KVService/SetTTL":                &kvv1.SetTTLRequest{Namespace: "shop", Key: []byte("k"), TtlMs: 3_600_000},
 	"KVService/Increment":             &kvv1.IncrementRequest{Namespace: "shop", Key: []byte("n"), By: 1},
@@ -66,7 +67,7 @@ var servers = map[string][]string{
 	"ControlService/DropNamespace": {"node1"}, // it works once
 	"KVService":                    {"node1"}, "BackupService": {"node1"}, "RepairService": {"node1"}, "RecoveryService": {"node1"}, "ReplicaService": {"node1"}, "TunnelService": {"node1"},
 	"ReportService": {"report1"}, "FeedService": {"node1"}, "ChannelService": {"node1"}, "RosterService": {"node1"}, "ScriptService": {"node1"}, "ClusterLinkService": {"node1"},
-	"UsageService": {"node1"}, "QuotaService": {"node1"}, "CopierService": {"node1"},
+	"UsageService": {"node1"}, "QuotaService": {"node1"}, "CopierService": {"node1"}, "ImageService": {"node1"},
 }
 
 func serversOf(method string) []string {

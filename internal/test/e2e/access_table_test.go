@@ -50,7 +50,7 @@ var whoMay = []struct {
 	{"reader editor node", []string{
 		"KVService/Get", "session get", "kvctl get k -n shop",
 		"KVService/GetAll", "session get_all", "KVService/Redis", "session redis",
-		"KVService/Scan", "session scan", "kvctl scan -n shop",
+		"KVService/Scan", "session scan", "kvctl scan -n shop", "KVService/Snapshot", "session snapshot",
 		"FeedService/Watch", "ClusterLinkService/GetReport", "ClusterLinkService/Pull", "ClusterLinkService/Copy",
 		"ControlService/GetStandby", "UsageService/SampleCrossings",
 	}},
@@ -84,6 +84,7 @@ var whoMay = []struct {
 		"ControlService/StartOperation", "ControlService/SteerOperation",
 		"ControlService/ListOperations", "kvctl operation ls", "ControlService/ReportOperation",
 		"ControlService/GetCapacity", "ControlService/ListProvisions", "ControlService/AcceptLoss", "ControlService/HoldBack",
+		"ControlService/AddOrchestrator", "ControlService/RemoveOrchestrator",
 		"ControlService/GetAccess", "ControlService/ChangeAccess", "ControlService/GetLogins",
 		"StatusService/GetNodeStatus", "StatusService/GetOrchestratorStatus", "StatusService/GetNodeUse", "StatusService/GetHotKeys", "kvctl top --once",
 		"RepairService/GetRepairStatus", "RepairService/PauseRepair", "RepairService/StartRepair",
@@ -95,8 +96,9 @@ var whoMay = []struct {
 	{"node", []string{
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",
 		"ChannelService/Deliver", "ChannelService/ListSubscriptions", "RosterService/DescribePort", "ScriptService/KeepScript", "ScriptService/FindScripts", "ScriptService/FlushScripts",
-		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel",
+		"ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "ControlService/RegisterOrchestrator",
 		"QuotaService/ExchangeSizes", "CopierService/RunCopier", "CopierService/Quiesce", "CopierService/Throttle",
+		"ImageService/Capture", "ImageService/Release", "ImageService/Lookup", "ImageService/ListParents", "ImageService/Publish", "ImageService/Keep", "ImageService/Discard",
 		"raft",
 	}},
 }

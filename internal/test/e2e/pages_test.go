@@ -27,6 +27,7 @@ var pages = map[string]string{
 	"docs/operate/monitoring.md":     "kvctl dev --nodes 1 --detach; kvctl namespace create payroll",
 	"docs/operate/namespaces.md":     "kvctl dev --nodes 1 --detach",
 	"docs/operate/slow.md":           "kvctl dev --nodes 1 --detach",
+	"docs/operate/disks.md":          "kvctl dev --nodes 1 --detach",
 	"docs/use/kinds.md":              "kvctl dev --nodes 1 --detach; kvctl put o/1 x",
 	"docs/use/partitions.md":         "kvctl dev --nodes 1 --detach",
 	"docs/use/collections.md":        "kvctl dev --nodes 1 --detach",
@@ -35,6 +36,7 @@ var pages = map[string]string{
 	"docs/use/reports.md":            "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
 	"docs/start/tour.md":             "printf 'email,name\\na@x,Ann\\n' > people.csv",
 	"docs/use/transactions.md":       "kvctl dev --nodes 1 --detach",
+	"docs/use/snapshots.md":          "kvctl dev --nodes 1 --detach",
 	"docs/use/watch.md":              "kvctl dev --nodes 1 --detach",
 	"docs/operate/upgrades.md":       "kvctl dev --detach",
 }

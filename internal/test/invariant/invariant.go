@@ -78,6 +78,14 @@ const (
 	// load continues.
 	OperationsEnd Name = "OperationsEnd"
 
+	// SlownessIsContained: one slow node or orchestrator does not slow the clients of the others, and a
+	// cluster whose disks are all slow still serves.
+	SlownessIsContained Name = "SlownessIsContained"
+
+	// MovesLeaveSpace: a node stores no moved data in the disk space that it keeps for clients, so the
+	// cluster's own work does not make it refuse writes.
+	MovesLeaveSpace Name = "MovesLeaveSpace"
+
 	// CleanStop: a process that stops waits for all its goroutines, and loses nothing acknowledged.
 	CleanStop Name = "CleanStop"
 

@@ -43,7 +43,8 @@ var shared = []string{"control/clusterstate", "control/placement", "gateway/json
 // not use another, and neither does one group of commands. The package of the folder itself is above all of them.
 var layers = map[string][][]string{
 	"node": {
-		{"storage", "procstat", "labels", "fairshare", "usage"},
+		{"storage", "procstat", "labels", "fairshare", "usage", "slownode", "pace"},
+		{"snapshot", "admission"},
 		{"replica"},
 		{"coordinator", "handoff", "antientropy", "feed"},
 		{"reporting", "backupjob", "scrub", "partitionsize", "sweeper", "quota", "clusterlink", "copier", "stalecopy", "topocache", "peers"},

@@ -117,7 +117,7 @@ func TestAConversionIsRefusedForEachRequestThatWouldFail(t *testing.T) {
 		}), "tag", "--partition prefix:.:1"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+			single(t, sim.Config{DiskBytes: 256 << 20}, func(t *testing.T, c *cluster) { // the copy of the large values has to fit
 				c.do("namespace set default --redis")
 				stop := test.load(c)
 				c.refuses("namespace set default --observe 1s --partition "+test.rule, test.text)

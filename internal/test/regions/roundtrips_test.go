@@ -45,7 +45,9 @@ func commands(conn *resp.Conn, lines ...string) func() error {
 func TestRoundTripsOfRedis(t *testing.T) {
 	spread(t, 1, 3, "eu=1,us=1,ap=1", func(t *testing.T, c *cluster) {
 		c.do("namespace create redis --redis --database-0 --n 3 --proposer-region us", "us")
-		time.Sleep(2 * time.Second)
+		// The sweeper asks about the pages of a new collection with a round of its own, for which a command would wait. With this pause,
+		// none of its passes falls into the moment in which the list gets its first pages.
+		time.Sleep(3 * time.Second)
 		here, far := c.Redis("node2"), c.Redis("node1")
 		defer here.Close()
 		defer far.Close()

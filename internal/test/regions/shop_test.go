@@ -101,16 +101,10 @@ func (s *shop) audit(ctx context.Context, c *client.Client) error {
 		n, _ := strconv.Atoi(string(v.Value))
 		sum += n
 	}
-	if err == nil && sum != 0 && s.atMoments(c) {
+	if err == nil && sum != 0 {
 		s.t.Errorf("the accounts have %d together", sum)
 	}
 	return err
-}
-
-// atMoments reports whether a client reads the primary. A standby may be in the middle of a transaction.
-func (s *shop) atMoments(c *client.Client) bool {
-	_, err := c.Delete(context.Background(), []byte("absent"), s.in)
-	return err == nil && s.at.Load() == c
 }
 
 func (s *shop) increment(ctx context.Context, c *client.Client) error {

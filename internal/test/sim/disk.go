@@ -41,6 +41,10 @@ type trouble struct {
 	manifestFailures atomic.Int64
 	// rotten is set while the disk may have a flipped bit.
 	rotten atomic.Bool
+	// syncDelay is the time.Duration that each sync takes in addition.
+	syncDelay atomic.Int64
+	// unreadable is the path of a file whose reads fail until it is removed or renamed, or nil.
+	unreadable atomic.Pointer[string]
 	// hits counts the operations that failed.
 	hits atomic.Int64
 }
@@ -55,6 +59,15 @@ func (d *trouble) is(f DiskFault) bool { return DiskFault(d.fault.Load()) == f }
 
 // fails returns the error of an operation. exhausted says that the disk has no room left, whatever its fault.
 func (d *trouble) fails(op errorfs.Op, exhausted bool) error {
+	if path := d.unreadable.Load(); path != nil && *path == op.Path {
+		switch op.Kind {
+		case errorfs.OpFileRead, errorfs.OpFileReadAt:
+			d.hits.Add(1)
+			return syscall.EIO
+		case errorfs.OpRemove, errorfs.OpRename:
+			d.unreadable.Store(nil)
+		}
+	}
 	full := exhausted
 	switch DiskFault(d.fault.Load()) {
 	case LogBroken:
@@ -136,13 +149,38 @@ func (in *instance) faulty(fs vfs.FS) vfs.FS {
 		if in.ended.Load() {
 			return nil
 		}
+		if isSync(op.Kind) {
+			in.awaitSync()
+		}
 		return in.p.trouble.fails(op, takesSpace(op.Kind) && in.p.isExhausted(fs))
 	})), in.p, fs}
 }
 
+func isSync(k errorfs.OpKind) bool { return k == errorfs.OpFileSync || k == errorfs.OpFileSyncData }
+
+// awaitSync returns when a sync has taken as long as SlowDisk says. That may change meanwhile.
+func (in *instance) awaitSync() {
+	for began := time.Now(); !in.ended.Load(); {
+		left := time.Duration(in.p.trouble.syncDelay.Load()) - time.Since(began)
+		if left <= 0 {
+			return
+		}
+		time.Sleep(min(left, 100*time.Millisecond))
+	}
+}
+
+// Hung is the delay of a disk that finishes no sync.
+const Hung = time.Hour
+
+// SlowDisk makes every sync of a node or orchestrator take some time. 0 ends that.
+// REQUIRES: replay.Active holds.
+func (w *World) SlowDisk(name string, delay time.Duration) {
+	w.process(name).trouble.syncDelay.Store(int64(delay))
+}
+
 func (d faultyDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	u := vfs.DiskUsage{TotalBytes: diskBytes, AvailBytes: diskFreeBytes}
-	if capacity := d.p.w.cfg.DiskBytes; capacity > 0 {
+	if capacity := d.p.diskBytes(); capacity > 0 {
 		u = vfs.DiskUsage{TotalBytes: uint64(capacity), AvailBytes: uint64(d.p.countFree(d.files))}
 	}
 	if d.p.trouble.is(DiskFull) {

@@ -27,6 +27,7 @@ const (
 	AutoScaler  Feature = "auto-scaler"
 	Recoveries  Feature = "recoveries"
 	Reports     Feature = "reports"
+	Snapshots   Feature = "snapshots"
 )
 
 // entry is a feature in the draw.
@@ -59,6 +60,7 @@ func entries() []entry {
 		{feature: AutoScaler, percent: 20, unlike: ChangesOfN},
 		{feature: Recoveries, percent: 30, operate: (*run).recoverOrchestrators, every: 60 * time.Second},
 		{feature: Reports, percent: 15},
+		{feature: Snapshots, percent: 60, operate: (*run).readWholeStates, every: 5 * time.Second},
 	}
 }
 

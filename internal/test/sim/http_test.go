@@ -56,7 +56,7 @@ func TestSlowReadersOfAnHTTPList(t *testing.T) {
 
 // Watches never end by themselves, so they may have only a part of the connections. One that ends makes room.
 func TestHTTPWatchesLeaveRoom(t *testing.T) {
-	const files, watches = 128, 8
+	const files, watches = 1024, 64
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		t.Fatal(err)

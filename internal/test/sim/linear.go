@@ -105,6 +105,10 @@ func (r *run) startLinear() *linear {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0x7a00+uint64(i)))
 		l.running.Go(func() { l.transact(rng, fmt.Sprint(i)) })
 	}
+	if r.cfg.Has(Snapshots) {
+		rng := r.w.stream("reader of snapshots")
+		l.running.Go(func() { l.readSnapshots(rng) })
+	}
 	for i := range bankClients {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0xba00+uint64(i)))
 		l.running.Go(func() { l.bank(rng) })

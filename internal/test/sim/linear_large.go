@@ -1,13 +1,16 @@
 package sim
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
+	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
@@ -87,6 +90,23 @@ func (c *redisClient) sumHoard() {
 	}
 }
 
+// scanHoard reads the accounts in some snapshots, one after the other.
+func (l *linear) scanHoard() {
+	c := l.r.w.Client(client.WithTimeout(opTimeout), client.WithNamespace(linearSpace))
+	defer c.Close()
+	for range 8 {
+		found, err := collect(c.Scan(context.Background(), client.Range{Prefix: []byte("account")}), func() {})
+		sum := 0
+		for _, key := range hoardKeys() {
+			balance, _ := strconv.Atoi(found[key])
+			sum += balance
+		}
+		if err == nil && sum != 0 {
+			l.r.history.violate(invariant.Serializable, "in a snapshot, the accounts of the hoard have %d together", sum)
+		}
+	}
+}
+
 // killLarge kills the proposer of the hoard at some point of a large program.
 func (f *faults) killLarge(rng *rand.Rand) {
 	t := f.r.present()
@@ -122,6 +142,9 @@ func (f *faults) killLarge(rng *rand.Rand) {
 			reader.sumHoard()
 		}
 	})
+	if f.r.cfg.Has(Snapshots) {
+		turn.Go(f.r.linear.scanHoard)
+	}
 	time.Sleep(time.Duration(rng.Float64() * float64(60*time.Millisecond)))
 	f.note("kill within a large program", "%s", name)
 	f.end(name, Crash(rng.IntN(2)))

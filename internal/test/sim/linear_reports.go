@@ -15,7 +15,7 @@ func (l *linear) report(rng *rand.Rand) {
 	c := l.r.w.Client(client.WithTimeout(reportTimeout), client.WithPatience(0))
 	defer c.Close()
 	for !l.stop.Load() {
-		time.Sleep(time.Duration(rng.ExpFloat64() * float64(150*time.Millisecond)))
+		time.Sleep(time.Duration(rng.ExpFloat64() * float64(500*time.Millisecond)))
 		acknowledged := map[string]uint64{}
 		l.mu.Lock()
 		for i := range linearKeys {

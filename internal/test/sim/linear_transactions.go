@@ -22,6 +22,7 @@ const (
 	groupKeys    = 3
 	groupLasts   = 20 * time.Second
 	groupClients = 3
+	groupBeat    = 400 * time.Millisecond
 )
 
 // groupRequest says what a request does to each key of a group: "" for nothing, or get, check, append or delete. All appends
@@ -57,10 +58,9 @@ var groupModel = porcupine.Model{
 
 // transact makes one request after the other to the present group, at any node. Clients begin at the same moments, so that they meet.
 func (l *linear) transact(rng *rand.Rand, client string) {
-	const beat = 400 * time.Millisecond
 	seen := map[string]linearAnswer{}
 	for n := 0; !l.stop.Load(); n++ {
-		time.Sleep(time.Until(time.Now().Truncate(beat).Add(beat)) + time.Duration(rng.ExpFloat64()*float64(3*time.Millisecond)))
+		time.Sleep(time.Until(time.Now().Truncate(groupBeat).Add(groupBeat)) + time.Duration(rng.ExpFloat64()*float64(3*time.Millisecond)))
 		group := groupAt(time.Now())
 		var q groupRequest
 		reads := rng.IntN(5) < 2

@@ -22,7 +22,7 @@ import (
 // those of make sim. Some bugs need a situation that is rare among all faults.
 type plantedBug struct{ name, what, faults string }
 
-var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, conversionBugs, promotionBugs, evictionBugs)
+var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, snapshotBugs, conversionBugs, promotionBugs, evictionBugs)
 
 // reachedBy reports whether a seed runs the code that has the bug.
 func (b plantedBug) reachedBy(seed uint64) bool {
@@ -34,6 +34,8 @@ func (b plantedBug) reachedBy(seed uint64) bool {
 		return sim.HasPartitions(cfg)
 	case slices.Contains(feedBugs, b):
 		return sim.HasFeeds(cfg)
+	case slices.Contains(snapshotBugs, b):
+		return cfg.Has(sim.Snapshots)
 	case slices.Contains(conversionBugs, b):
 		return cfg.Has(sim.Conversions)
 	case slices.Contains(promotionBugs, b):
@@ -56,6 +58,10 @@ var generalBugs = []plantedBug{
 	{"stale-epoch-accepted", "a replica serves requests of epochs before a change", ""},
 	{"clock-not-durable", "the clock's high-water mark is not written", ""},
 	{"lost-tail-unnoticed", "a log that lost its tail is served from", ""},
+	{"slow-node-not-avoided", "a slow node continues to propose, and clients continue to use it", "sickness"},
+	{"reservation-stays-short", "the clock reserves 100 ms ahead, however slow the disk is", "sickness"},
+	{"slow-leader-stays", "an orchestrator with a slow disk continues to lead", "sickness"},
+	{"fill-takes-the-reserve", "a node is filled until it refuses the writes of clients", "nearly-full-disks,ring-changes"},
 	{"old-copy-votes", "a node votes with an old copy of its data directory", "old-copies"},
 	{"duplicate-incarnation", "a new data directory gets the incarnation of the old one", ""},
 	{"token-ignored", "a client's token does not advance the coordinator's clock", ""},
@@ -100,6 +106,8 @@ var generalBugs = []plantedBug{
 	{"order-ignores-base", "a round takes the greatest version for the greatest ballot", "broken-chains"},
 	{"chained-read-unconfirmed", "a chained round that writes nothing answers without asking a replica", "broken-chains"},
 	{"emptied-orchestrator-votes", "an orchestrator that lost its directory votes", ""},
+	{"orchestrator-promoted-at-once", "a new orchestrator becomes a voter before it has caught up", "replaced-orchestrators"},
+	{"orchestrator-removed-without-majority", "an orchestrator is removed although no majority of the others is running", "replaced-orchestrators"},
 
 	{"lock-ignored", "a write changes a key that a transaction has locked", ""},
 	{"lock-not-looked-at", "a get returns the old value of a locked key, whatever became of the transaction", ""},
@@ -112,7 +120,7 @@ var conversionBugs = []plantedBug{
 	{"one-partition-left-to-scan", "a copier leaves all changes to the scan of a namespace with one partition", ""},
 	{"start-by-ignored", "a conditional namespace takes a write after the time by which it had to start", ""},
 	{"copy-loads-values", "a copier's round reads the values that it replaces", ""},
-	{"notes-taken-for-pages", "a copier asks the source for the owner of each note of a RENAME", ""},
+	{"notes-taken-for-pages", "a copier asks the source for the owner of each note of a RENAME, and then waits for the feed", ""},
 }
 
 var promotionBugs = []plantedBug{
@@ -157,15 +165,27 @@ var feedBugs = []plantedBug{
 	{"feed-no-lookahead", "a watermark passes a transaction of which the reader has only a part", ""},
 }
 
+var snapshotBugs = []plantedBug{
+	{"snapshot-without-pending", "a snapshot takes all records as the images have them", ""},
+	{"snapshot-ignores-locks", "a snapshot has the old value of a locked key, whatever became of the transaction", ""},
+	{"snapshot-without-heads", "a snapshot lacks the rows that only a head has", ""},
+	{"snapshot-asks-one", "a snapshot is read from one replica", ""},
+}
+
 // testedMutants are planted bugs that a run rarely finds, with the tests that do. Most break rules of
 // internal/core/caspaxos/DESIGN.md.
 var testedMutants = []struct{ name, what, pkg, test string }{
 	{"ingested-sets", "files that vnodes move in hold Sets, not Merges", "storage", "TestIngestedRecordsJoin"},
+	// In a run, orchestrators catch up within milliseconds, and keep their addresses.
+	{"orchestrator-votes-before-catching-up", "an emptied orchestrator acts on the voters at the beginning of the log", "raftgroup", "TestServerThatCatchesUpElectsNobody"},
+	{"any-orchestrator-answers", "a reply counts for the orchestrator that had the address before", "raftgroup", "TestServerAtAnotherAddressCountsOnce"},
 	// In a run, the next change of the topology has the node delete them again.
 	{"hint-to-ex-owner", "hints go to nodes that have handed the vnode over", "handoff", "TestFormerOwnerGetsNothing"},
 	{"log-copy-chases-its-end", "a new node copies a log until it has caught up with the writers", "regions", "TestAMoveEndsWhileAFeedGrows"},
 	{"stream-chases-appended-keys", "a new node paces the records that were written during its stream", "regions", "TestAMoveEndsWhileKeysAreAppended"},
 	{"fill-begins-again", "a vnode is filled from its first namespace again whenever another one changes", "regions", "TestAMoveEndsWhileNamespacesChange"},
+	// In a run, later writes of the same keys hide the loss.
+	{"synced-bytes-unchecked", "damage at the end of a manifest or log is taken for an interrupted write", "storage", "TestAFlippedBitAtTheEndOfTheManifest"},
 	{"cached-header-kept", "a cached header outlives a write to its key", "storage", "TestCachedHeadersFollowTheStore"},
 	{"promises-forgotten", "a replica forgets its promises at a restart", "storage", "TestPromises"},
 	{"unfilled-votes", "a node that is being filled speaks for its slot", "caspaxos", "TestPoll"},
@@ -248,6 +268,11 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"redo-ends-early", "a redo log is not rolled forward to its end", "workspace", "TestLargeProgramModel"},
 	{"redo-not-noted", "a large program runs again when it is repeated", "workspace", "TestLargeProgramModel"},
 	{"stale-name-counts", "a member of a sorted set keeps its score after its range was cut off", "collection", "TestCutRanges"},
+	// These break rules of internal/core/space/DESIGN.md.
+	{"moves-ignore-space", "the leader begins moves that do not fit", "sim", "TestAReplacementWaitsForDiskSpace"},
+	{"fill-takes-the-reserve", "a node is filled until it refuses the writes of clients", "sim", "TestAnAbortEndsOnFullDisks"},
+	{"abort-waits-for-space", "an abort waits for slots that have no disk space", "sim", "TestAnAbortEndsOnFullDisks"},
+	{"copy-takes-the-reserve", "a conversion copies until a node refuses the writes of clients", "sim", "TestCopiesLeaveTheReserve"},
 	// These break rules of internal/node/quota/DESIGN.md.
 	{"size-limit-ignored", "a namespace that is full takes more records", "redis", "TestFullNamespace"},
 	// These break rules of internal/control/cutover/DESIGN.md.
@@ -273,7 +298,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"one-partition-left-to-scan", "a copier leaves all changes to the scan of a namespace with one partition", "regions", "TestChangesDuringTheScanOfOnePartition"},
 	{"late-write-gets-another-round", "a write gets a new ballot after the time by which it had to start", "coordinator", "TestALateWriteGetsNoFurtherRound"},
 	{"copy-loads-values", "a copier's round reads the values that it replaces", "coordinator", "TestACopyReadsNoValues"},
-	{"notes-taken-for-pages", "a copier asks the source for the owner of each note of a RENAME", "regions", "TestAConversionEndsAmongFrequentRenames"},
+	{"notes-taken-for-pages", "a copier asks the source for the owner of each note of a RENAME, and then waits for the feed", "regions", "TestAConversionEndsAmongFrequentRenames"},
 	{"writes-outrun-the-copier", "writes are not slowed down for a copier that falls behind", "regions", "TestAConversionEndsUnderALoadThatOutrunsTheCopier"},
 	{"no-watermark-between-programs", "a watch sends no watermark while large programs follow each other", "regions", "TestWatermarksFallBetweenLargeCommands"},
 	{"scan-chases-its-end", "a scan copies and paces records that the feed has", "regions", "TestAConversionEndsWhileKeysAreAppended"},
@@ -285,6 +310,18 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"switch-without-draining", "a worker gets a job just before a switch, and cannot note it", "regions", "TestAWorkerNotesItsJobBeforeASwitch"},
 	{"standby-keeps-its-conversion", "a primary that becomes the standby continues its conversion", "regions", "TestAnOldPrimaryGivesUpItsConversion"},
 	{"old-primary-stays", "the old primary takes writes after it has learned of a promotion", "regions", "TestPromotionAndTheReturnOfThePrimary"},
+	// These break rules of internal/core/snapshot/DESIGN.md.
+	{"snapshot-takes-greatest", "a snapshot has a record that only a minority had accepted", "core/snapshot", "TestRegisterModel"},
+	{"snapshot-skips-overwritten", "the lineage of a record passes a version that may have been decided", "core/snapshot", "TestRegisterModel"},
+	{"snapshot-without-hold", "replicas accept writes between their captures", "regions", "TestASnapshotIsOneInstant"},
+	{"snapshot-within-large-program", "a snapshot is taken while a large program stores its rows", "regions", "TestASnapshotHasLargeCommandsWhole"},
+	{"pending-forgotten", "a restart forgets the pending keys", "regions", "TestASnapshotAfterAPowerCut"},
+	{"pending-not-adopted", "a new replica does not learn which keys are pending", "handoff", "TestNewcomersAdoptPendingKeys"},
+	{"pending-not-backfilled", "the locks and heads from before an upgrade are not pending", "regions", "TestASnapshotHasTheTransactionsFromBeforeAnUpgrade"},
+	{"standby-read-torn", "the readers of a standby ignore its view", "regions", "TestReadersOfAStandbySeeWholeTransactions"},
+	{"list-without-snapshot", "the list of a watch is a scan of the present records", "regions", "TestWatchesAndMirrorsHaveWholeTransactions"},
+	{"watermark-before-snapshot", "a watch shows watermarks from before its list", "regions", "TestAWatchHasNoWatermarkBeforeItsSnapshot"},
+	{"mirror-tears", "the mirror of a conditional namespace changes key by key", "client", "TestMirrorOfASnapshotChangesAtWatermarks"},
 	// These break rules of internal/node/clusterlink/DESIGN.md.
 	{"link-renews-versions", "records get new versions where they arrive", "regions", "TestConflicts"},
 	{"link-without-sites", "versions do not say in which cluster they were made", "regions", "TestConflicts"},
@@ -392,13 +429,14 @@ func TestMutantsOfRules(t *testing.T) {
 	for line := range strings.Lines(string(out)) {
 		name, source, _ := strings.Cut(strings.TrimSpace(line), " ")
 		sources[name] = source
+		sources[filepath.Base(filepath.Dir(source))+"/"+name] = source // for names that two folders have
 	}
 	for _, m := range testedMutants {
 		if only != "" && !slices.Contains(strings.Split(only, ","), m.name) {
 			continue
 		}
 		if programs[m.pkg] == "" {
-			programs[m.pkg] = filepath.Join(dir, m.pkg+".test")
+			programs[m.pkg] = filepath.Join(dir, fmt.Sprint(len(programs), ".test"))
 			build := exec.Command("go", "test", "-c", "-o", programs[m.pkg], "-tags", "pebblegozstd,mutants", "-vet=off", "-ldflags=-w", sources[m.pkg])
 			if out, err := build.CombinedOutput(); err != nil {
 				t.Fatalf("build the tests of %s: %v\n%s", m.pkg, err, out)

@@ -24,8 +24,11 @@ type savedPoint struct {
 	era  int
 }
 
-// isMoment reports whether the point has whole transactions.
+// isMoment reports whether the point is a watermark of the feed.
 func (s *savedPoint) isMoment() bool { return s.point.Namespace.Moment != nil }
+
+// isOneState reports whether the point has whole transactions.
+func (s *savedPoint) isOneState() bool { return s.isMoment() || s.kind.Conditional }
 
 func (s *savedPoint) records() iter.Seq2[backup.Record, error] {
 	return s.repository.RecordsAt(context.Background(), s.point, nil)
@@ -48,7 +51,7 @@ func (r *run) backUpTenant(rng *rand.Rand) {
 	}
 	where := fmt.Sprintf("as backed up from %s to %s", saved.span.from.Sub(r.history.began), saved.span.to.Sub(r.history.began))
 	t.judgeKeys(where, found, saved.span, t.keysWrittenAt(at))
-	if saved.isMoment() {
+	if saved.isOneState() {
 		t.judgeAccounts(where, found, saved.span)
 	}
 	r.did("backup of " + namespaceKind(saved.kind))
@@ -158,7 +161,7 @@ func (s *savedPoint) judgeRestored(at *site, name string) (problem string) {
 		return ""
 	}
 	s.judgeKeys("as restored in "+name, stateOf(records), s.span, s.keysWrittenAt(at))
-	if !s.isMoment() {
+	if !s.isOneState() {
 		return ""
 	}
 	s.judgeAccounts("as restored in "+name, stateOf(records), s.span)

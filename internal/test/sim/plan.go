@@ -25,6 +25,8 @@ type track struct {
 	stalls bool
 	// inLulls is set for tracks that do not rest in a lull.
 	inLulls bool
+	// last is set for a track that runs once, after all others, so that it can demand progress.
+	last bool
 }
 
 var tracks = []track{
@@ -58,6 +60,7 @@ var tracks = []track{
 	{name: "leaders", every: 60 * time.Second, fault: (*faults).leader},
 	{name: "no-orchestrators", every: 90 * time.Second, fault: (*faults).noOrchestrators},
 	{name: "emptied-orchestrators", every: 40 * time.Second, fault: (*faults).emptiedOrchestrator},
+	{name: "replaced-orchestrators", every: 40 * time.Second, fault: (*faults).replaceOrchestrator},
 	{name: "namespaces", every: 20 * time.Second, fault: (*faults).changeNamespace},
 	{name: "unheard-changes", every: 30 * time.Second, fault: soonOnNode((*faults).changeUnheard)},
 	{name: ringChanges, every: 4 * time.Second, fault: (*faults).changeRing, inLulls: true},
@@ -67,7 +70,12 @@ var tracks = []track{
 	{name: "old-copies", every: 60 * time.Second, fault: onNode((*faults).oldCopy)},
 	{name: revocations, every: 10 * time.Second, fault: (*faults).revoke},
 	{name: "flipped-bits", every: 60 * time.Second, fault: onNode((*faults).flipBit), stalls: true},
+	{name: "unreadable-tables", every: 90 * time.Second, fault: onNode((*faults).breakSectors), stalls: true},
+	{name: "damaged-files", every: 40 * time.Second, fault: onNode((*faults).damageFile)},
+	{name: "sick-disks", every: 40 * time.Second, fault: (*faults).sickDisk, stalls: true},
+	{name: sickness, fault: (*faults).sickness, stalls: true, last: true},
 	{name: "crowded-disks", every: 50 * time.Second, fault: onNode((*faults).crowdDisk), stalls: true},
+	{name: "nearly-full-disks", every: 40 * time.Second, fault: soonOnNode((*faults).nearlyFullDisk)},
 	{name: "hit-switches", every: 40 * time.Second, fault: (*faults).hitSwitch, inLulls: true},
 	{name: "other-sites", every: 20 * time.Second, fault: (*faults).breakOtherSite},
 	{name: "site-cuts", every: 40 * time.Second, fault: (*faults).cutSites},
@@ -123,13 +131,13 @@ func Tracks() []string {
 
 // autonomyTracks returns the tracks of the control loops, and some of those that run by default.
 func autonomyTracks() []string {
-	return append(trackNames(func(t track) bool { return t.loops }), "more-cuts", "latencies", "orchestrators", "hit-switches", "other-sites", "site-cuts")
+	return append(trackNames(func(t track) bool { return t.loops }), "more-cuts", "latencies", "sick-disks", "orchestrators", "hit-switches", "other-sites", "site-cuts")
 }
 
 // reportingTracks returns the tracks of reporting nodes, and some of those that run by default.
 func reportingTracks() []string {
 	return append(trackNames(func(t track) bool { return t.reports }),
-		"crashes", "cuts", "partitions", "pauses", "slow-disks", "clocks", "orchestrators", "leaders", "no-orchestrators", "lost-disks", ringChanges,
+		"crashes", "cuts", "partitions", "pauses", "slow-disks", "sick-disks", "clocks", "orchestrators", "leaders", "no-orchestrators", "lost-disks", ringChanges,
 		"hit-switches", "other-sites", "site-cuts")
 }
 
@@ -159,6 +167,12 @@ func (c RunConfig) zones() int { return []int{1, 3}[c.Seed/2%2] }
 // seemsLarge holds in half of the runs with conversions. The scans and moves of home then take many seconds, as those of large namespaces do.
 func (c RunConfig) seemsLarge() bool {
 	return c.Has(Conversions) && streamOf(c.Seed, "slow copies").IntN(2) == 0
+}
+
+// distance returns the latency between hosts. In half of the runs they are in one rack, where requests mostly wait for disks. In the
+// others they are in different buildings, so that faults and switches also meet requests between their reads and their writes.
+func (c RunConfig) distance() time.Duration {
+	return oneOf(streamOf(c.Seed, "distance"), 0, 2*time.Millisecond)
 }
 
 // vnodes returns the number of vnodes at home. A scan reads 16 of them at a time.

@@ -153,6 +153,8 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	}
 	r.w = New(t, wc)
 	r.addSpares()
+	r.drawDisks()
+	r.w.AddJoiner(standIn)
 	time.Sleep(2 * time.Second) // until links and gossip work
 	r.prepare()
 

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/test/sim/replay"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -20,6 +21,8 @@ type faults struct {
 	messages messages
 	// lulls is set if the run has some: see inLull.
 	lulls bool
+	// distance is the latency that the run adds between any two hosts.
+	distance time.Duration
 	// endedAt is when all faults had ended, or nil.
 	endedAt atomic.Pointer[time.Time]
 	mu      struct {
@@ -43,7 +46,7 @@ type faults struct {
 }
 
 func newFaults(r *run) *faults {
-	f := &faults{r: r, lulls: r.cfg.hasLulls()}
+	f := &faults{r: r, lulls: r.cfg.hasLulls(), distance: r.cfg.distance()}
 	f.mu.busy, f.mu.ended, f.mu.slow = map[string]bool{}, map[string]bool{}, map[string]time.Duration{}
 	f.mu.links, f.mu.held = map[[2]string]time.Duration{}, map[string]time.Time{}
 	f.messages.rng = rand.New(rand.NewPCG(r.cfg.Seed, 0x3e55))
@@ -56,6 +59,9 @@ func (f *faults) latency(from, to string) (base, jitter time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	extra := f.mu.slow[from] + f.mu.slow[to] + f.mu.links[[2]string{from, to}]
+	if from != to {
+		extra += f.distance
+	}
 	if siteOf(from) != siteOf(to) {
 		extra += 2 * time.Millisecond
 	}
@@ -115,6 +121,9 @@ func (f *faults) run(until time.Time) {
 	f.r.w.Net.SetLatency(f.latency)
 	var tracks sync.WaitGroup
 	for _, t := range f.r.cfg.tracks() {
+		if t.last {
+			continue
+		}
 		rng := f.r.w.stream("faults: " + t.name)
 		every := f.r.cfg.pace(t, rng)
 		if f.r.history.Note("track %s: every %s", t.name, every); every == 0 {
@@ -138,6 +147,11 @@ func (f *faults) run(until time.Time) {
 		})
 	}
 	tracks.Wait()
+	for _, t := range f.r.cfg.tracks() {
+		if t.last && (replay.Active() || !t.stalls) && !isClosed(f.r.history.violated) {
+			t.fault(f, f.r.w.stream("faults: "+t.name))
+		}
+	}
 	f.endedAt.Store(new(time.Now()))
 }
 

@@ -2,6 +2,8 @@ package sim
 
 import (
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -171,9 +173,54 @@ func incoming(t *topology.Topology, incarnation uint64) bool {
 	return false
 }
 
-// flipBit flips a bit on a node's disk and may restart the node. It waits until a scrub has found the damage and the
+const manifests = "/MANIFEST-"
+
+// damageFile kills a node, and damages one of the files that say what its store consists of. At its start the node either has everything
+// that it has acknowledged, which run.starting checks, or gives its directory up.
+func (f *faults) damageFile(rng *rand.Rand, name string) {
+	t := f.r.topologies.latest()
+	if t == nil || t.Resolve(name) == nil || !f.r.damage.begin(name) {
+		return
+	}
+	old := t.Resolve(name).Incarnation
+	f.writeThrough(name, Spaces(f.r.report.Nodes)[0], "all") // so the checker knows what this node must have
+	time.Sleep(time.Second)
+	f.stopThrough(name)
+	f.end(name, Kill)
+	kinds := oneOf(rng, []string{manifests}, []string{".log"}, []string{"MARK", "FORMAT", "OPTIONS-", "CHECKSUM-", "marker.", "POSITIONS-"})
+	if kinds[0] == manifests { // a start flushes the log, so the manifest then ends with a record that matters
+		f.start(name)
+		time.Sleep(300 * time.Millisecond)
+		f.end(name, Kill)
+	}
+	paths := slices.DeleteFunc(f.r.w.Files(name), func(path string) bool {
+		return !slices.ContainsFunc(kinds, func(kind string) bool { return strings.Contains(path, kind) })
+	})
+	path, how := oneOf(rng, paths...), oneOf(rng, Damages...)
+	if len(kinds) == 1 && rng.IntN(3) > 0 { // Pebble itself notices most other damage
+		path, how = paths[len(paths)-1], oneOf(rng, FlipAtEnd, CutEnd)
+	}
+	err := f.r.w.DamageFile(name, path, how, rng)
+	f.note("damaged file", "%s: %s %s: %v", name, path, how, err)
+	left, err := readRemains(f.r.w.process(name).disk, t)
+	f.start(name)
+	f.r.w.Mended(name)
+	if err != nil || left.lostTail != "" {
+		f.awaitSuccessor(name, old)
+		return
+	}
+	f.r.damage.end()
+}
+
+func (f *faults) flipBit(rng *rand.Rand, name string) { f.rot(rng, name, "flipped bit", f.r.w.FlipBit) }
+
+func (f *faults) breakSectors(rng *rand.Rand, name string) {
+	f.rot(rng, name, "unreadable file", f.r.w.BreakSectors)
+}
+
+// rot damages a table on a node's disk and may restart the node. It waits until a scrub has found the damage and the
 // records are back, or until a new data directory has replaced a badly damaged one.
-func (f *faults) flipBit(rng *rand.Rand, name string) {
+func (f *faults) rot(rng *rand.Rand, name, kind string, damage func(string, *rand.Rand) (string, error)) {
 	t := f.r.topologies.latest()
 	if t == nil || t.Resolve(name) == nil || !f.r.damage.begin(name) {
 		return
@@ -181,13 +228,13 @@ func (f *faults) flipBit(rng *rand.Rand, name string) {
 	old := t.Resolve(name).Incarnation
 	f.r.checker.DiskLost()
 	f.r.checker.Rotten(old)
-	where, err := f.r.w.FlipBit(name, rng)
+	where, err := damage(name, rng)
 	if err != nil { // it has no table yet
 		f.r.checker.Mended(old)
 		f.r.damage.end()
 		return
 	}
-	f.note("flipped bit", "%s: %s", name, where)
+	f.note(kind, "%s: %s", name, where)
 	pause(rng, 5)
 	if rng.IntN(2) == 0 {
 		how := Crash(rng.IntN(2))
@@ -211,7 +258,7 @@ func (f *faults) flipBit(rng *rand.Rand, name string) {
 		}
 		left, err := readRemains(f.r.w.CopyDisk(name), f.r.topologies.latest())
 		switch {
-		case err != nil || !left.whole():
+		case err != nil || !left.whole() || f.r.w.HasBrokenSectors(name):
 		case left.incarnation > old: // it started with an empty directory
 			f.awaitSuccessor(name, old)
 			return

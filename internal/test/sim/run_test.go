@@ -36,6 +36,7 @@ const (
 	envMinutes  = "KVASIR_SIM_MINUTES"  // of load for each seed
 	envFaults   = "KVASIR_SIM_FAULTS"   // names of tracks of faults; else the seed draws them
 	envFeatures = "KVASIR_SIM_FEATURES" // names of features; else the seed draws them
+	envAllPairs = "KVASIR_SIM_PAIRS"    // if set, further seeds run until each pair of features has overlapped
 	envSeed     = "KVASIR_SIM_SEED"     // in a process of its own: its seed
 	envResult   = "KVASIR_SIM_RESULT"   // and the file for its report
 )
@@ -51,8 +52,8 @@ func TestSim(t *testing.T) {
 	seeds, first, minutes := number(t, envSeeds, 1), number(t, envFirst, 1), number(t, envMinutes, 4)
 	total := newTotals()
 	began := time.Now()
-	forEach(seeds, func(i int) {
-		rep := runSeed(uint64(first+i), minutes, os.Getenv(envFaults), nil)
+	run := func(seed uint64) {
+		rep := runSeed(seed, minutes, os.Getenv(envFaults), nil)
 		name := strings.TrimSpace(fmt.Sprint("seed ", rep.seed, " ", rep.faults))
 		total.add(rep)
 		if rep.failed() {
@@ -63,7 +64,11 @@ func TestSim(t *testing.T) {
 		replay.Verify(t, name, rep.digest, func(env ...string) string {
 			return runSeed(rep.seed, minutes, rep.faults, env).digest
 		})
-	})
+	}
+	forEach(seeds, func(i int) { run(uint64(first + i)) })
+	if os.Getenv(envAllPairs) != "" {
+		total.reachAllPairs(t, uint64(first+seeds), run)
+	}
 	total.print(t, time.Since(began))
 }
 
@@ -392,29 +397,6 @@ func (s *totals) changes(b *strings.Builder) (began int) {
 	return began
 }
 
-// seedsForAllPairs is how many seeds have to reach each pair of features. make sim-long has so many.
-const seedsForAllPairs = 180
-
-// pairs writes in how many seeds each two features have overlapped. A dash marks two that the product keeps apart.
-func (s *totals) pairs(b *strings.Builder) {
-	features := sim.Features()
-	fmt.Fprintf(b, "  %-17s", "seeds with both")
-	for i := range features[:len(features)-1] {
-		fmt.Fprintf(b, "%4d", i+1)
-	}
-	for i, later := range features {
-		fmt.Fprintf(b, "\n  %2d %-14s", i+1, later)
-		for _, earlier := range features[:i] {
-			if pair := sim.PairOf(earlier, later); slices.Contains(sim.Pairs(), pair) {
-				fmt.Fprintf(b, "%4d", s.overlaps[pair])
-			} else {
-				fmt.Fprintf(b, "%4s", "-")
-			}
-		}
-	}
-	fmt.Fprintln(b)
-}
-
 func (s *totals) print(t *testing.T, took time.Duration) {
 	var b strings.Builder
 	hours := s.minutes / 60
@@ -437,10 +419,6 @@ func (s *totals) print(t *testing.T, took time.Duration) {
 	table(&b, "operation and outcome", s.outcomes)
 	s.pairs(&b)
 	t.Logf("\n%s", b.String())
-	missed := slices.DeleteFunc(sim.Pairs(), func(p sim.Pair) bool { return s.overlaps[p] > 0 })
-	if s.seeds >= seedsForAllPairs && os.Getenv(envFaults)+os.Getenv(envFeatures) == "" && len(missed) > 0 {
-		t.Errorf("in %d seeds, these features were never at work at the same time: %q", s.seeds, missed)
-	}
 	if n := s.decided + s.undecided; s.failed == 0 && s.undecided*20 > n {
 		t.Errorf("%d of %d histories are undecided: at most 5%% may be", s.undecided, n)
 	}

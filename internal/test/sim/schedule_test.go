@@ -151,10 +151,10 @@ func TestBackupsToDirectoriesThatAreNotShared(t *testing.T) {
 	})
 }
 
-// slow is a target that needs hours for the records.
-type slow struct{ backup.Target }
+// slowTarget is a target that needs hours for the records.
+type slowTarget struct{ backup.Target }
 
-func (s slow) Put(ctx context.Context, name string, content []byte) error {
+func (s slowTarget) Put(ctx context.Context, name string, content []byte) error {
 	if strings.HasPrefix(name, "objects/") {
 		select {
 		case <-time.After(3 * time.Hour):
@@ -169,7 +169,7 @@ func (s slow) Put(ctx context.Context, name string, content []byte) error {
 func TestBackupsLookAtOnce(t *testing.T) {
 	scheduled(t, 3, func(w *sim.World, m *mounts, after func(time.Duration) *adminv1.BackupStatus) {
 		m.unmount("node1", "node2", "node3")
-		m.own["node1"] = slow{m.own["node1"]}
+		m.own["node1"] = slowTarget{m.own["node1"]}
 		set(t, w, schedule)
 		if s := after(time.Minute); s.GetNode() != "node1" || !strings.Contains(s.GetFailure(), "not shared by all nodes") {
 			t.Errorf("%v", s)

@@ -151,6 +151,9 @@ func (r *run) await(problem func() string) bool {
 		if what == "" {
 			return true
 		}
+		if r.cfg.seemsLarge() && hasMoves(r.home().topology()) && r.faults.endedFor() < settleFor {
+			began = time.Now() // a switch has to wait for the replacement of a dead node, whose copies are slow in such a run
+		}
 		if min(time.Since(began), r.faults.endedFor()) > operationsEndWithin {
 			r.history.violate(invariant.OperationsEnd, "%s after the last fault, %s", operationsEndWithin, what)
 		}

@@ -175,9 +175,10 @@ func (t *tenant) startClient(name string, rng *rand.Rand, own *site, think think
 	})
 }
 
-// isAboutToSwitch reports whether a hold is near. While a node is broken, a namespace may stay in a stage for long.
+// isAboutToSwitch reports whether a hold is near. While a node is broken, a namespace may stay in a stage for long. After the last fault
+// the load is steady: a standby cannot take over from clients that outrun its copier at every attempt.
 func (t *tenant) isAboutToSwitch(stage topology.Cutover) bool {
-	return t.namespace().Cutover >= stage && t.r.faults.spareAllNodes()
+	return t.namespace().Cutover >= stage && t.r.faults.spareAllNodes() && t.r.faults.endedAt.Load() == nil
 }
 
 // halt returns when no client has a request under way. None begins until resume is called.

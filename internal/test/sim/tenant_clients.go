@@ -189,7 +189,7 @@ func (t *tenant) startRenamer(rng *rand.Rand) {
 
 // Each mover has two lists of several pages, in different groups. Together they have each number below jobs once.
 const (
-	movers     = 2
+	movers     = 3
 	jobs       = 60
 	jobsScript = `
 if redis.call('setnx', KEYS[3], 1) == 1 then

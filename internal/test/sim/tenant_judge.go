@@ -55,13 +55,17 @@ func (t *tenant) keysWrittenAt(at *site) []string {
 	return keys
 }
 
-// judgeAccounts checks a state that is one moment within a span: it has each transfer whole, and once.
-func (t *tenant) judgeAccounts(where string, found state, s span) {
-	sum := 0
+func sumOfAccounts(found state) (sum int) {
 	for _, account := range tenantAccounts {
 		balance, _ := strconv.Atoi(found[account]) // no value is 0, and anything else changes the sum
 		sum += balance
 	}
+	return sum
+}
+
+// judgeAccounts checks a state that is one moment within a span: it has each transfer whole, and once.
+func (t *tenant) judgeAccounts(where string, found state, s span) {
+	sum := sumOfAccounts(found)
 	transfers, _ := strconv.Atoi(found[transfersKey])
 	least, most := t.ledger.count(transfersKey, s)
 	if sum != 0 || transfers < least || transfers > most {

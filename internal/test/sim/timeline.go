@@ -15,6 +15,16 @@ type Pair string
 // PairOf returns the pair of two features, of which a comes first in the draw.
 func PairOf(a, b Feature) Pair { return Pair(a + " and " + b) }
 
+// PairsAmong returns all pairs of some features, which are in the order of the draw.
+func PairsAmong(features []Feature) (pairs []Pair) {
+	for i, a := range features {
+		for _, b := range features[i+1:] {
+			pairs = append(pairs, PairOf(a, b))
+		}
+	}
+	return pairs
+}
+
 // Pairs returns the pairs of features that the product runs at the same time.
 func Pairs() (pairs []Pair) {
 	all := entries()
@@ -71,11 +81,8 @@ func (r *run) countOverlaps(ctx context.Context) {
 		for _, s := range r.sites {
 			r.touchByTopology(s.topology())
 		}
-		atWork := r.timeline.sample()
-		for i, a := range atWork {
-			for _, b := range atWork[i+1:] {
-				r.report.Overlaps[PairOf(a, b)]++
-			}
+		for _, pair := range PairsAmong(r.timeline.sample()) {
+			r.report.Overlaps[pair]++
 		}
 	}
 }

@@ -119,6 +119,8 @@ type process struct {
 	deafTo atomic.Pointer[func(host string) bool]
 	// recovery is given to an orchestrator at each start, or nil.
 	recovery *clusterstate.State
+	// joins is the setting join_existing of an orchestrator, unless it has a recovery.
+	joins bool
 }
 
 // instance is one run of a process. What it still does after its end has no effect.
@@ -205,6 +207,7 @@ func (w *World) addOrchestrator(name, host string, peers []orchestrator.Peer) {
 			cfg.Bootstrap.Settings.MaxHints = w.cfg.MaxHints
 		}
 		cfg.ElectionTimeout, cfg.Recovery = 500*time.Millisecond, p.recovery
+		cfg.Join = p.joins && p.recovery == nil
 		if w.cfg.fleet != nil {
 			w.cfg.fleet.configure(&cfg, in)
 		}
@@ -231,6 +234,20 @@ func (w *World) AddOrchestrator(name string) {
 	h := fmt.Sprintf("10.%d.1.%d", w.subnet, len(w.processes)+1)
 	w.orchestrators = append(w.orchestrators, h+":7390")
 	w.addOrchestrator(name, h, []orchestrator.Peer{peerAt(name, h)})
+}
+
+// AddJoiner adds an orchestrator that knows only itself and waits to be added to the cluster. It does not start it.
+func (w *World) AddJoiner(name string) {
+	h := fmt.Sprintf("10.%d.1.%d", w.subnet, len(w.processes)+1)
+	w.addOrchestrator(name, h, []orchestrator.Peer{peerAt(name, h)})
+	w.process(name).joins = true
+}
+
+// MoveOrchestrator gives a stopped orchestrator another host, and a configuration that names only itself. It keeps its disk.
+func (w *World) MoveOrchestrator(name, host string) {
+	disk := w.process(name).disk
+	w.addOrchestrator(name, host, []orchestrator.Peer{peerAt(name, host)})
+	w.process(name).disk, w.process(name).joins = disk, true
 }
 
 // Recover makes an orchestrator start with a recovery.

@@ -92,10 +92,10 @@ type Key struct {
 	Do func(words ...string) (any, error)
 }
 
-// Open returns a key of a cluster.
-func Open(ctx context.Context, c *client.Client, namespace string, name []byte) (Key, error) {
+// Open returns a key of a cluster. Its members are read from a snapshot, unless that is 0.
+func Open(ctx context.Context, c *client.Client, namespace string, name []byte, at client.Snapshot) (Key, error) {
 	k := Key{Name: string(name), Do: func(words ...string) (any, error) {
-		replies, err := run(ctx, c, namespace, client.RedisCall{Key: name, Commands: [][]string{words}})
+		replies, err := run(ctx, c, namespace, client.RedisCall{Key: name, Commands: [][]string{words}}, client.At(at))
 		if len(replies) == 0 {
 			return nil, err
 		}
@@ -119,8 +119,8 @@ type Refusal string
 func (r Refusal) Error() string { return string(r) }
 
 // run returns the replies, or the first error among them.
-func run(ctx context.Context, c *client.Client, namespace string, call client.RedisCall) ([]any, error) {
-	b, err := c.Redis(ctx, call, client.Namespace(namespace))
+func run(ctx context.Context, c *client.Client, namespace string, call client.RedisCall, opts ...client.CallOption) ([]any, error) {
+	b, err := c.Redis(ctx, call, append(opts, client.Namespace(namespace))...)
 	replies := list(Parse(b))
 	for _, reply := range replies {
 		if refusal, is := reply.(Refusal); is {

@@ -45,15 +45,16 @@ var needs = map[string]need{
 	adminv1.AccessService_WhoAmI_FullMethodName: {callers: anybody},
 
 	// The calls of a session are checked one by one: see Caller.Begin.
-	kvv1.KVService_Session_FullMethodName: {callers: knownUsers},
-	kvv1.KVService_Get_FullMethodName:     {callers: withRight, right: topology.Read},
-	kvv1.KVService_GetAll_FullMethodName:  {callers: withRight, right: topology.Read},
-	kvv1.KVService_Scan_FullMethodName:    {callers: withRight, right: topology.Read},
-	kvv1.KVService_Put_FullMethodName:     {callers: withRight, right: topology.Write},
-	kvv1.KVService_Delete_FullMethodName:  {callers: withRight, right: topology.Write},
-	kvv1.KVService_SetTTL_FullMethodName:  {callers: withRight, right: topology.Write},
-	kvv1.KVService_Batch_FullMethodName:   {callers: withRight, right: topology.Write},
-	kvv1.KVService_Redis_FullMethodName:   {callers: withRight, right: topology.Read},
+	kvv1.KVService_Session_FullMethodName:  {callers: knownUsers},
+	kvv1.KVService_Get_FullMethodName:      {callers: withRight, right: topology.Read},
+	kvv1.KVService_GetAll_FullMethodName:   {callers: withRight, right: topology.Read},
+	kvv1.KVService_Scan_FullMethodName:     {callers: withRight, right: topology.Read},
+	kvv1.KVService_Snapshot_FullMethodName: {callers: withRight, right: topology.Read},
+	kvv1.KVService_Put_FullMethodName:      {callers: withRight, right: topology.Write},
+	kvv1.KVService_Delete_FullMethodName:   {callers: withRight, right: topology.Write},
+	kvv1.KVService_SetTTL_FullMethodName:   {callers: withRight, right: topology.Write},
+	kvv1.KVService_Batch_FullMethodName:    {callers: withRight, right: topology.Write},
+	kvv1.KVService_Redis_FullMethodName:    {callers: withRight, right: topology.Read},
 	// Their results tell something of the value.
 	kvv1.KVService_Increment_FullMethodName: {callers: withRight, right: topology.Read | topology.Write},
 	kvv1.KVService_Append_FullMethodName:    {callers: withRight, right: topology.Read | topology.Write},
@@ -65,6 +66,14 @@ var needs = map[string]need{
 	kvv1.ReportService_Report_FullMethodName:    {callers: withRight, right: topology.Report},
 	kvv1.FeedService_Watch_FullMethodName:       {callers: withRight, right: topology.Read},
 	kvv1.FeedService_ListWatches_FullMethodName: {callers: withRight, right: topology.Operate},
+
+	replicav1.ImageService_Capture_FullMethodName:     {callers: onlyProcesses},
+	replicav1.ImageService_Release_FullMethodName:     {callers: onlyProcesses},
+	replicav1.ImageService_Lookup_FullMethodName:      {callers: onlyProcesses},
+	replicav1.ImageService_ListParents_FullMethodName: {callers: onlyProcesses},
+	replicav1.ImageService_Publish_FullMethodName:     {callers: onlyProcesses},
+	replicav1.ImageService_Keep_FullMethodName:        {callers: onlyProcesses},
+	replicav1.ImageService_Discard_FullMethodName:     {callers: onlyProcesses},
 
 	// A linked cluster is a user.
 	replicav1.ClusterLinkService_GetReport_FullMethodName: {callers: withRight, right: topology.Read},
@@ -80,6 +89,10 @@ var needs = map[string]need{
 	adminv1.CopierService_RunCopier_FullMethodName:      {callers: onlyProcesses},
 	adminv1.CopierService_Quiesce_FullMethodName:        {callers: onlyProcesses},
 	adminv1.CopierService_Throttle_FullMethodName:       {callers: onlyProcesses},
+
+	adminv1.ControlService_AddOrchestrator_FullMethodName:      {callers: withRight, right: topology.Operate, changes: true},
+	adminv1.ControlService_RemoveOrchestrator_FullMethodName:   {callers: withRight, right: topology.Operate, changes: true},
+	adminv1.ControlService_RegisterOrchestrator_FullMethodName: {callers: onlyProcesses},
 
 	// Users get only the namespaces that they have a right to.
 	topologyv1.TopologyService_GetTopology_FullMethodName:   {callers: knownUsers},
@@ -187,6 +200,8 @@ func operation(call *kvv1.SessionCall) (method string, _ request, _ topology.Rig
 		return "Batch", r.Batch, topology.Write | furtherRights(r.Batch)
 	case *kvv1.SessionCall_Scan:
 		return "Scan", r.Scan, topology.Read
+	case *kvv1.SessionCall_Snapshot:
+		return "Snapshot", r.Snapshot, topology.Read
 	case *kvv1.SessionCall_Ping, nil:
 		return "", nil, 0 // nil is an operation of a newer version, which the node refuses
 	case *kvv1.SessionCall_Trace:

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+
+	"github.com/kvasirdb/kvasir/internal/core/slowness"
 )
 
 // metaVersion is the version of the encoding of Meta, its first byte. Later releases
@@ -21,12 +23,19 @@ type Meta struct {
 	State byte
 	// Full is set for a node that stores no new values because its disk is full.
 	Full bool
+	// Low is set for a node that stores no copied data because its disk is low on space.
+	Low bool
+	// Disk and Network say how slow the syncs of a node are, and its round trips to most others.
+	Disk, Network slowness.Level
 }
 
-// flagFull is the bit that stands for Meta.Full.
-const flagFull = 1
+// The bits that stand for Meta.Full and Meta.Low.
+const (
+	flagFull = 1 << iota
+	flagLow
+)
 
-// encode writes version, state, incarnation, epoch and flags, in at most 23 bytes.
+// encode writes version, state, incarnation, epoch, flags and levels, in at most 25 bytes.
 func (m Meta) encode() []byte {
 	b := []byte{metaVersion, m.State}
 	b = binary.AppendUvarint(b, m.Incarnation)
@@ -35,7 +44,10 @@ func (m Meta) encode() []byte {
 	if m.Full {
 		flags |= flagFull
 	}
-	return append(b, flags)
+	if m.Low {
+		flags |= flagLow
+	}
+	return append(b, flags, byte(m.Disk), byte(m.Network))
 }
 
 // decodeMeta reads what encode wrote.
@@ -59,5 +71,9 @@ func decodeMeta(b []byte) (Meta, error) {
 		return Meta{}, errBadMeta
 	}
 	m.Full = b[0]&flagFull != 0
+	m.Low = b[0]&flagLow != 0
+	if len(b) >= 3 { // the previous release sends no levels
+		m.Disk, m.Network = slowness.Level(b[1]), slowness.Level(b[2])
+	}
 	return m, nil
 }

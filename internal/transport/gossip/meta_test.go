@@ -13,10 +13,11 @@ func TestMeta(t *testing.T) {
 		meta Meta
 		want string
 	}{
-		{Meta{}, "0100000000"},
-		{Meta{Incarnation: 17, Epoch: 300, State: 2}, "010211ac0200"},
-		{Meta{Incarnation: math.MaxUint64, Epoch: math.MaxUint64, State: 255}, "01ffffffffffffffffffff01ffffffffffffffffff0100"},
-		{Meta{Incarnation: 17, Epoch: 300, State: 2, Full: true}, "010211ac0201"},
+		{Meta{}, "01000000000000"},
+		{Meta{Incarnation: 17, Epoch: 300, State: 2}, "010211ac02000000"},
+		{Meta{Incarnation: math.MaxUint64, Epoch: math.MaxUint64, State: 255}, "01ffffffffffffffffffff01ffffffffffffffffff01000000"},
+		{Meta{Incarnation: 17, Epoch: 300, State: 2, Full: true, Disk: 8, Network: 7}, "010211ac02010807"},
+		{Meta{Incarnation: 17, Epoch: 300, State: 2, Low: true}, "010211ac02020000"},
 	} {
 		b := tc.meta.encode()
 		if got := hex.EncodeToString(b); got != tc.want || len(b) > 64 {
@@ -30,6 +31,9 @@ func TestMeta(t *testing.T) {
 		if _, err := decodeMeta([]byte(bad)); !errors.Is(err, errBadMeta) {
 			t.Errorf("%q: %v", bad, err)
 		}
+	}
+	if got, err := decodeMeta([]byte("\x01\x02\x11\x07\x01")); err != nil || got != (Meta{Incarnation: 17, Epoch: 7, State: 2, Full: true}) {
+		t.Errorf("that of the previous release is %+v, %v", got, err)
 	}
 	if _, err := decodeMeta([]byte{2, 0, 0, 0}); err == nil || !strings.Contains(err.Error(), "version 2") {
 		t.Errorf("a later version: %v", err)

@@ -95,6 +95,10 @@ const (
 	ReasonRequestForgotten = "REQUEST_FORGOTTEN"
 	// ReasonRequestReused: another request has the same identifier. Nothing was written.
 	ReasonRequestReused = "REQUEST_ID_REUSED"
+	// ReasonNoSnapshot: no snapshot could be taken. Another attempt may succeed.
+	ReasonNoSnapshot = "NO_SNAPSHOT"
+	// ReasonSnapshotGone: the snapshot that a read names is no longer kept.
+	ReasonSnapshotGone = "SNAPSHOT_GONE"
 	// ReasonFeedOff: the namespace keeps no log of changes.
 	ReasonFeedOff = "FEED_OFF"
 	// ReasonTokenTooOld: the log no longer has all changes since the time at which a watch is to begin.
@@ -176,6 +180,8 @@ var effects = map[string]effect{
 	ReasonRequestForgotten:  maybeDone,
 	ReasonRequestReused:     decided,
 	ReasonFeedOff:           nothingDone,
+	ReasonNoSnapshot:        nothingDone,
+	ReasonSnapshotGone:      nothingDone,
 	ReasonTokenTooOld:       nothingDone,
 	ReasonTokenForeign:      nothingDone,
 	ReasonLinked:            decided,

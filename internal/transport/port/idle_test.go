@@ -20,7 +20,7 @@ import (
 )
 
 // files is how many the processes may open in these tests. Each port gets more idle connections than that.
-const files = 512
+const files = 1024
 
 const (
 	http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"
@@ -174,7 +174,7 @@ func TestFullPortRefuses(t *testing.T) {
 		_, err = stream.Recv()
 		must(t, err)
 	}
-	if refusal == nil || !strings.Contains(refusal.Error(), c.orch.ClientAddr+" has too many connections: all 256") {
+	if refusal == nil || !strings.Contains(refusal.Error(), c.orch.ClientAddr+" has too many connections: all 204") {
 		t.Errorf("a client of gRPC gets %v", refusal)
 	}
 }

@@ -20,7 +20,7 @@ const (
 	// refusalTime is how long a connection stays open that only gets a refusal.
 	refusalTime = 2 * time.Second
 	// refusalShare: besides its connections, a port has at most one for so many of them that only gets a refusal.
-	refusalShare = 8
+	refusalShare = 16
 )
 
 // Listener accepts the connections of a port. Each is a *Conn. One goroutine at a time may accept.

@@ -99,7 +99,7 @@ func TestLongestIdleConnectionMakesRoom(t *testing.T) {
 
 // Connections that are idle only between their requests stay, and those that are refused for their sake are refused promptly.
 func TestConnectionsInUseStay(t *testing.T) {
-	withPort(t, &port.Set{Files: 80}, port.HTTP, func(t *testing.T, r rig) {
+	withPort(t, &port.Set{Files: 200}, port.HTTP, func(t *testing.T, r rig) {
 		conns, done := r.fill(20), make(chan struct{})
 		defer close(done)
 		go func() {

@@ -28,14 +28,16 @@ var kinds = [Kinds]struct {
 	name string
 	// setting has the address to listen on.
 	setting string
-	// A port has at most one in so many of the files that the process may open: for all its connections, and for idle ones.
+	// A port has at most one in so many of the files that the process may open: for all its connections, and for idle ones. With
+	// the connections that only get a refusal, the ports have less than two thirds together. A node's tables have a quarter, and the
+	// rest is for its logs, the files that it writes, and its own connections.
 	fileShare, idleFileShare int
 	// idleBytes is about how much memory an idle connection takes.
 	idleBytes uint64
 }{
-	GRPC:  {"gRPC", "listen", 2, 8, 100 << 10},
+	GRPC:  {"gRPC", "listen", 5, 8, 100 << 10},
 	Redis: {"Redis", "redis_listen", 4, 4, 20 << 10},
-	HTTP:  {"HTTP", "http_listen", 4, 4, 24 << 10},
+	HTTP:  {"HTTP", "http_listen", 10, 10, 24 << 10},
 	Admin: {"admin", "admin_listen", 32, 32, 24 << 10},
 }
 
@@ -46,6 +48,9 @@ const (
 	// memoryShare: the idle connections of a port may take one in so many bytes of the process's memory. The limit on open files is
 	// often so high that they could otherwise take all of it.
 	memoryShare = 8
+	// busyFactor is how many times as many connections a port may have as it may have idle ones by memory. The connections of Go clients
+	// are never idle, and take a third of the memory of other gRPC connections.
+	busyFactor = 4
 	// leastConns is how many connections a port has room for in any case.
 	leastConns = 16
 )
@@ -81,6 +86,9 @@ func (s *Set) Counts(k Kind) *Counts { return &s.counts[k] }
 // OpenFiles returns how many files the process may open.
 func OpenFiles() int { return int(min(openFileLimit(), 4<<20)) }
 
+// LeastOpenFiles is the least limit at which the shares of the ports leave enough files to a node.
+const LeastOpenFiles = 1024
+
 // limits returns how many connections a port may have, and how many of them may be idle.
 func (s *Set) limits(k Kind) (all, idle int) {
 	files := s.Files
@@ -89,7 +97,9 @@ func (s *Set) limits(k Kind) (all, idle int) {
 	}
 	all, idle = files/kinds[k].fileShare, files/kinds[k].idleFileShare
 	if s.MemoryBytes > 0 {
-		idle = int(min(uint64(idle), s.MemoryBytes/memoryShare/kinds[k].idleBytes))
+		affordable := s.MemoryBytes / memoryShare / kinds[k].idleBytes
+		idle = int(min(uint64(idle), affordable))
+		all = int(min(uint64(all), busyFactor*affordable))
 	}
 	return max(all, leastConns), max(idle, leastConns)
 }

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 )
@@ -24,8 +26,8 @@ import (
 // notices when replies have been written.
 
 const (
-	// maxOwedBytes bounds the replies of a server that wait for its clients and, separately, those that wait
-	// for other nodes: clients that do not read must not hold up replication.
+	// maxOwedBytes is how many bytes of replies may wait for the clients of a server before their calls are held back. Other nodes
+	// have as much again: clients that do not read must not hold up replication.
 	maxOwedBytes = 32 << 20
 	// firstReplyBytes is the size that replies are expected to have before the first one.
 	firstReplyBytes = 1 << 20
@@ -44,7 +46,11 @@ const (
 
 // backlog counts the bytes that wait for all clients, or for all nodes, and those that are expected of calls
 // that have just begun.
-type backlog struct{ bytes, expected atomic.Int64 }
+type backlog struct {
+	bytes, expected atomic.Int64
+	// memory decides whether a reply may wait at all.
+	memory *budget.Budget
+}
 
 // callers holds what a server knows of all its callers.
 type callers struct {
@@ -60,12 +66,27 @@ type callers struct {
 	offers     frameOffers
 }
 
+func (t Transport) newCallers() *callers {
+	all := &callers{logger: cmp.Or(t.Logger, slog.New(slog.DiscardHandler)), server: t}
+	all.clients.memory = cmp.Or(t.Budget, budget.New(budget.UsualPoolBytes))
+	all.nodes.memory = budget.New(maxOwedBytes)
+	all.ofClients.inside = t.LargeCalls
+	all.ofNodes.inside = t.LargeCalls
+	if all.clients.memory.Use().PoolBytes < smallPoolBytes {
+		all.ofClients.bytes = gateBytes / 2
+		all.ofNodes.bytes = gateBytes / 2
+	}
+	return all
+}
+
 // caller is the client of a connection to a server. It is stored as the AuthInfo of the connection, because
 // every call can find that.
 type caller struct {
 	credentials.AuthInfo
 	all  *callers
 	conn net.Conn
+	// intake counts the messages that are arriving by gRPC.
+	intake intake
 	// known is the peer of the connection: see peer.
 	known atomic.Pointer[knownPeer]
 	// taken grows whenever the caller reads something from the network.
@@ -77,6 +98,8 @@ type caller struct {
 	mu struct {
 		sync.Mutex
 		backlog *backlog
+		// account has the replies, in the memory of backlog.
+		account *budget.Account
 		owed    int64 // bytes of replies that wait, counted in backlog
 		gone    bool  // the connection is closed, and nothing is counted any longer
 		pages   int   // long responses that the caller is reading
@@ -97,6 +120,8 @@ func (cs *callers) connected(conn net.Conn, info credentials.AuthInfo) *caller {
 	c := &caller{AuthInfo: info, all: cs, conn: conn}
 	c.ended, c.end = context.WithCancelCause(context.Background())
 	c.mu.backlog, c.mu.unary = &cs.clients, newReplyThrottle(cs, &cs.clients)
+	c.mu.account = cs.clients.memory.Open()
+	c.intake.account = cs.clients.memory.Open()
 	c.mu.room.L = &c.mu
 	return c
 }
@@ -109,7 +134,7 @@ func callerOf(ctx context.Context) *caller {
 			return c
 		}
 	}
-	return (&callers{logger: slog.New(slog.DiscardHandler)}).connected(nil, nil)
+	return Transport{}.newCallers().connected(nil, nil)
 }
 
 // maxNames bounds the names that are remembered for a connection.
@@ -128,13 +153,21 @@ func FirstOn(ctx context.Context, name string) bool {
 	return true
 }
 
-// isNode makes the caller's replies count with those of other nodes.
+// isNode makes the caller's replies count with those of other nodes. Its requests never wait for the memory budget: the clients that hold
+// the budget may be waiting for them.
 func (c *caller) isNode() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.mu.backlog == &c.all.nodes {
+		return
+	}
+	c.intake.exempt()
 	c.mu.backlog.bytes.Add(-c.mu.owed)
+	c.mu.account.Release(int(c.mu.owed))
 	c.mu.backlog = &c.all.nodes
+	c.mu.account = c.all.nodes.memory.Open()
 	c.mu.backlog.bytes.Add(c.mu.owed)
+	c.mu.account.Force(int(c.mu.owed))
 }
 
 // String returns the caller's address and, with TLS, the name in its certificate.
@@ -172,15 +205,20 @@ func (c *caller) name() string {
 func (c *caller) owe(bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	switch {
+	case c.mu.gone:
+		return
+	case bytes > 0:
+		c.mu.account.Force(bytes)
+	case bytes < 0:
+		c.mu.account.Release(-bytes)
+	}
 	c.count(bytes)
 }
 
-// count is owe.
+// count is the part of owe that is not about the account.
 // REQUIRES: c.mu is held.
 func (c *caller) count(bytes int) {
-	if c.mu.gone {
-		return
-	}
 	switch after := c.mu.owed + int64(bytes); { // a connection is not idle while replies wait for it
 	case c.mu.owed <= 0 && after > 0:
 		port.Of(c.conn).Begin()
@@ -219,16 +257,19 @@ func (c *caller) left(expected int64) int {
 	return int(maxOwedBytes-c.mu.backlog.bytes.Load()-expected-c.mu.owed) / 2
 }
 
-// take counts a reply, as owe does, if it may wait for the caller. If nothing waits for it, a reply of any size may, so
-// that large values can be read even while other callers hold all the room.
+// take counts a reply, as owe does, if it may wait for the caller. A reply that exceeds the caller's share of the backlog may only wait beside small
+// ones, such as those of the other replicas for the same read.
 func (c *caller) take(size int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	may := size <= c.left(0) || c.mu.owed == 0 && c.mu.backlog.bytes.Load()+int64(size) <= 2*maxOwedBytes
-	if may {
-		c.count(size)
+	if c.mu.gone {
+		return false
 	}
-	return may
+	if (c.mu.owed > maxOwedBytes/16 && c.mu.owed+int64(size) > maxOwedBytes/2) || !c.mu.account.Try(size) {
+		return false
+	}
+	c.count(size)
+	return true
 }
 
 // waits reports whether replies wait for the caller.
@@ -352,6 +393,7 @@ func (c *caller) forget() {
 	defer c.mu.Unlock()
 	c.mu.gone = true
 	c.mu.backlog.bytes.Add(-c.mu.owed)
+	c.mu.account.Release(int(c.mu.owed))
 	c.mu.owed = 0
 }
 

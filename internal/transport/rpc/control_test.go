@@ -28,7 +28,7 @@ func TestControlMethodsSayWhetherTheyMayBeRepeated(t *testing.T) {
 
 // A request that is sent twice can be refused once and take effect, too. Only processes cope with that: they ask again until they succeed.
 func TestChangesOfOperatorsAreNotRepeated(t *testing.T) {
-	ofProcesses := []string{"RegisterNode", "ReportOperation", "GrantLease", "EvictCopies", "RaiseLevel"}
+	ofProcesses := []string{"RegisterNode", "ReportOperation", "GrantLease", "EvictCopies", "RaiseLevel", "RegisterOrchestrator"}
 	methods := adminv1.File_kvasir_admin_v1_admin_proto.Services().ByName("ControlService").Methods()
 	for i := range methods.Len() {
 		m := methods.Get(i)

@@ -57,6 +57,8 @@ type frameConn struct {
 	in *bufio.Reader
 	// caller is the client at the other end. It is nil at the client.
 	caller *caller
+	// announce, unless it is nil, gets the size of each frame, and returns when that may be read.
+	announce func(size int) error
 	// largest is the size of the largest frame that has arrived, up to that of a full one.
 	largest int
 }
@@ -106,6 +108,11 @@ func (c *frameConn) receive(message any) error {
 		return errFrameSize(size)
 	}
 	_, _ = c.in.Discard(frameHeader) // it cannot fail after Peek
+	if c.announce != nil {
+		if err := c.announce(size); err != nil {
+			return err
+		}
+	}
 	// The byte fields of the message refer to data, so the message must own it. A client could send nothing but
 	// lengths. So data begins no larger than a frame that has really come, and grows as bytes arrive.
 	data := make([]byte, 0, min(size, max(pieceBytes, c.largest)))
@@ -216,7 +223,13 @@ func (o *outbox[C, R]) serveFrames(ctx context.Context, offer *frameOffer, strea
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })() // it also ends a Write to a client that does not read
-	framed := stream.over(newFrameConn(conn, o.caller))
+	frames := newFrameConn(conn, o.caller)
+	arriving := &intake{account: o.caller.all.clients.memory.Open()}
+	defer arriving.drop()
+	if !stream.fromNode() {
+		frames.announce = func(size int) error { return arriving.arrive(ctx, size) }
+	}
+	framed := stream.over(frames)
 	o.sending.lock()
 	o.stream = framed
 	err := framed.SendFrame(nil)
@@ -224,7 +237,7 @@ func (o *outbox[C, R]) serveFrames(ctx context.Context, offer *frameOffer, strea
 	if err != nil {
 		return err
 	}
-	return o.receive(ctx, framed, pool, handle)
+	return o.receive(ctx, framed, arriving, pool, handle)
 }
 
 // useFrames moves the frames of a stream to a connection of their own. It returns an error when that connection has ended

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/sys/background"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -19,8 +21,10 @@ import (
 // nodes: a client's write keeps its room until other nodes have the value, so their calls must not wait
 // for the same room.
 const (
-	// gateBytes is the total size of the calls that are received and served at once.
-	gateBytes = 32 << 20
+	// gateBytes is the total size of the calls that are received and served at once. It is half as much on a node whose
+	// budget has a pool below smallPoolBytes.
+	gateBytes      = 32 << 20
+	smallPoolBytes = 128 << 20
 	// gateDeadline is the deadline of a call that has none.
 	gateDeadline = 10 * time.Second
 	// gateQueue bounds how many calls wait.
@@ -32,8 +36,10 @@ const (
 
 // gate is the admission control for large calls: it admits them before any of their bytes are sent. The zero value is ready to use.
 type gate struct {
-	once    sync.Once
-	room    *semaphore.Weighted // of gateBytes
+	once sync.Once
+	// bytes is the size of room. 0 means gateBytes.
+	bytes   int64
+	room    *semaphore.Weighted
 	waiting atomic.Int64
 	// inside counts the admitted calls, unless it is nil.
 	inside   *background.Tasks
@@ -78,22 +84,20 @@ func (g *gate) enter(ctx context.Context) (leave func(), _ error) {
 	return g.admit(ctx, size)
 }
 
-// admit is enter for a call of a size, which is at most gateBytes.
+// admit is enter for a call of a size.
 func (g *gate) admit(ctx context.Context, size int64) (leave func(), _ error) {
-	g.once.Do(func() { g.room = semaphore.NewWeighted(gateBytes) })
+	bytes := cmp.Or(g.bytes, gateBytes)
+	size = min(size, bytes)
+	g.once.Do(func() { g.room = semaphore.NewWeighted(bytes) })
 	defer g.waiting.Add(-1)
 	if g.waiting.Add(1) > gateQueue {
 		return nil, g.full(gateQueue, "%d large values already wait for room", gateQueue)
 	}
-	deadline, ok := ctx.Deadline()
-	if !ok {
-		deadline = time.Now().Add(gateDeadline)
-	}
-	wait := time.Until(deadline) / 2 // the other half is for the transfer, or for another node
+	wait := patienceOf(ctx)
 	short, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	if g.room.Acquire(short, size) != nil {
-		return nil, g.full(gateBytes, "it receives at most %d MiB of large values at once, and had no room within %s", gateBytes>>20, wait.Round(time.Millisecond))
+		return nil, g.full(bytes, "it receives at most %d MiB of large values at once, and had no room within %s", bytes>>20, wait.Round(time.Millisecond))
 	}
 	g.count(1, size)
 	// A caller that stops sending keeps its room no longer than a slow one would.
@@ -110,4 +114,35 @@ func (g *gate) admit(ctx context.Context, size int64) (leave func(), _ error) {
 
 func (g *gate) full(limit int64, format string, args ...any) *kverror.Error {
 	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "the node is overloaded: "+format, args...).With("limit", limit).RetryIn(250 * time.Millisecond)
+}
+
+// patienceOf returns how long a large call may wait: half of its time. The other half is for the transfer, or for another node.
+func patienceOf(ctx context.Context) time.Duration {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		deadline = time.Now().Add(gateDeadline)
+	}
+	return max(time.Until(deadline)/2, time.Millisecond)
+}
+
+// reserveLarge takes the memory for the large call of a client that a stream was opened for, or refuses the call. It does nothing for other
+// streams.
+func (c *caller) reserveLarge(ctx context.Context) (release func(), _ error) {
+	size, err := announced(ctx)
+	if size == 0 || err != nil {
+		return func() {}, err
+	}
+	memory := claim{c.all.clients.memory.Open(), budget.Expansion * int(size)}
+	if err := memory.account.Take(ctx, memory.bytes, patienceOf(ctx)); err != nil {
+		return nil, err
+	}
+	// A client that stops sending keeps its memory no longer than a slow one would.
+	releaseOnce := sync.OnceFunc(memory.release)
+	late := time.AfterFunc(time.Second+TransferTime(size), releaseOnce)
+	endExemption := c.intake.exempt()
+	return func() {
+		late.Stop()
+		releaseOnce()
+		endExemption()
+	}, nil
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"net"
 	"sync"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -23,12 +23,10 @@ type Gateway struct{ callers *callers }
 // NewGateway returns a gateway that uses the transport's TLS settings and limits.
 func (t Transport) NewGateway() *Gateway {
 	t.Security = cmp.Or(t.Security, &secure.TLS{})
-	all := &callers{logger: cmp.Or(t.Logger, slog.New(slog.DiscardHandler)), server: t}
-	all.ofClients.inside = t.LargeCalls
-	return &Gateway{all}
+	return &Gateway{t.newCallers()}
 }
 
-// MaxGatewayConns is how many clients a gateway may have: a quarter of the files that the process may open. Tables and other connections
+// MaxGatewayConns is how many clients the Redis port may have: a quarter of the files that the process may open. Tables and other connections
 // need the rest.
 func MaxGatewayConns() int { return port.OpenFiles() / 4 }
 
@@ -79,6 +77,9 @@ func (g *GatewayConn) Context(parent context.Context) (context.Context, context.
 	}
 }
 
+// Memory returns the connection's account in the memory budget.
+func (g *GatewayConn) Memory() *budget.Account { return g.caller.mu.account } // it changes only for nodes
+
 // Begin returns how many of the next n requests may be served at once, given the size that their replies are expected to
 // have. It is at least one. End must follow.
 // REQUIRES: no reply waits for the client.
@@ -105,7 +106,7 @@ func (g *GatewayConn) End(replies, bytes int) {
 // Reply counts a reply that begins to wait for the client. It returns false if there is no room for it: it must be dropped,
 // and may be made again later. Otherwise Written must follow. A reply that cannot be made again is counted in any case.
 func (g *GatewayConn) Reply(bytes int, again bool) bool {
-	if bytes <= countBytes {
+	if bytes <= budget.SmallBytes {
 		return true
 	}
 	if again {
@@ -117,7 +118,7 @@ func (g *GatewayConn) Reply(bytes int, again bool) bool {
 
 // Written ends what Reply has begun, once the reply has been written or dropped.
 func (g *GatewayConn) Written(bytes int) {
-	if bytes > countBytes {
+	if bytes > budget.SmallBytes {
 		g.caller.owe(-bytes)
 	}
 }
@@ -143,7 +144,7 @@ func (g *GatewayConn) Write(p []byte) (written int, err error) {
 // Receive waits until there is room for a large request that the client has begun to send, or refuses it. leave must be
 // called once the request has been served.
 func (g *GatewayConn) Receive(ctx context.Context, bytes int) (leave func(), _ error) {
-	return g.caller.all.ofClients.admit(ctx, int64(min(bytes, gateBytes)))
+	return g.caller.all.ofClients.admit(ctx, int64(bytes))
 }
 
 // Sends notes that the client has sent something while a Write waits. That may then wait on: some clients read only once they have sent all.

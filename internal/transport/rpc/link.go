@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/sys/latency"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
@@ -36,6 +37,8 @@ type LinkConfig struct {
 	// PingInterval is the time between pings. It must be shorter than StallAfter, or a peer that no
 	// longer replies is noticed late. Default 1 s.
 	PingInterval time.Duration
+	// BusyPingInterval is the time between pings while the link carries other calls. Default: PingInterval.
+	BusyPingInterval time.Duration
 	// StallAfter is how long the peer may owe replies without sending anything, before the link
 	// treats it as gone. Default 1.5 s.
 	StallAfter time.Duration
@@ -57,6 +60,7 @@ func (c *LinkConfig) setDefaults() {
 	c.MaxPending = cmp.Or(c.MaxPending, 16384)
 	c.OpenTimeout = cmp.Or(c.OpenTimeout, defaultHandshakeTimeout)
 	c.PingInterval = cmp.Or(c.PingInterval, time.Second)
+	c.BusyPingInterval = cmp.Or(c.BusyPingInterval, c.PingInterval)
 	c.StallAfter = cmp.Or(c.StallAfter, 1500*time.Millisecond)
 }
 
@@ -80,6 +84,7 @@ type Link[C, R any] struct {
 		sync.Mutex
 		uptime, trips Least
 	}
+	roundTrips latency.Meter
 	// far is how much the shortest round trip exceeds nearTrip, in nanoseconds.
 	far    atomic.Int64
 	made   time.Time
@@ -165,6 +170,9 @@ func (l *Link[C, R]) Retry() {
 
 // Address returns the address of the peer.
 func (l *Link[C, R]) Address() string { return l.cfg.Address }
+
+// SampleRoundTrips returns how long pings have taken since the last call. They wait behind lost packets, as other calls do.
+func (l *Link[C, R]) SampleRoundTrips() time.Duration { return l.roundTrips.Sample() }
 
 // Pending returns how many calls wait for a reply.
 func (l *Link[C, R]) Pending() int { return int(l.waiting.Load()) }

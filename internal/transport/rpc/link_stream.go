@@ -363,7 +363,8 @@ func (p *pending[C, R]) answered(reply R, failure *kvv1.Error) {
 // watch pings the peer and gives up calls whose deadline has passed. It returns true when the peer owes
 // replies and sends none.
 func (l *Link[C, R]) watch(ctx context.Context) (stalled bool) {
-	ping := time.Now() // when the next one is due
+	ping := time.Now()    // when the next one is due
+	lastPing := uint64(0) // its number
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -375,8 +376,11 @@ func (l *Link[C, R]) watch(ctx context.Context) (stalled bool) {
 		}
 		now := time.Now()
 		if !now.Before(ping) {
-			l.ping()
-			ping = now.Add(l.cfg.PingInterval)
+			id, interval := l.ping(), l.cfg.PingInterval
+			if id > lastPing+1 {
+				interval = l.cfg.BusyPingInterval
+			}
+			lastPing, ping = id, now.Add(interval)
 		}
 		next, silent := l.check(now, ping, l.made.Add(time.Duration(l.heard.Load())))
 		if silent {
@@ -386,10 +390,11 @@ func (l *Link[C, R]) watch(ctx context.Context) (stalled bool) {
 	}
 }
 
-func (l *Link[C, R]) ping() {
-	sent, wall := time.Now(), l.cfg.WallClock()
-	// If a ping cannot be sent, the queue is full or the stream is ending, and others notice that.
-	_ = l.Go(l.proto.Ping(wall), sent.Add(10*l.cfg.StallAfter), func(r R, err error) {
+// ping sends a ping, and returns the number of its call.
+func (l *Link[C, R]) ping() uint64 {
+	sent, wall := l.roundTrips.Begin(), l.cfg.WallClock()
+	id, err := l.Start(l.proto.Ping(wall), sent.Add(10*l.cfg.StallAfter), func(r R, err error) {
+		l.roundTrips.End(sent)
 		if err != nil {
 			return
 		}
@@ -402,6 +407,10 @@ func (l *Link[C, R]) ping() {
 			l.cfg.Offset(time.Duration(there-wall)*time.Millisecond-trip/2, trip)
 		}
 	})
+	if err != nil { // the queue is full or the stream is ending, and others notice that
+		l.roundTrips.End(sent)
+	}
+	return id
 }
 
 // check gives up calls whose deadline has passed. It reports whether the peer is silent: it has owed

@@ -63,7 +63,7 @@ var KV = Protocol[*kvv1.SessionCall, *kvv1.SessionReply]{
 	ReplyError: (*kvv1.SessionReply).GetError,
 	Refusal: func(r *kvv1.SessionReply, err *kverror.Error) (*kvv1.SessionReply, bool) {
 		switch r.GetResponse().(type) {
-		case *kvv1.SessionReply_Get, *kvv1.SessionReply_GetAll, *kvv1.SessionReply_Scan, *kvv1.SessionReply_Trace:
+		case *kvv1.SessionReply_Get, *kvv1.SessionReply_GetAll, *kvv1.SessionReply_Scan, *kvv1.SessionReply_Snapshot, *kvv1.SessionReply_Trace:
 			return &kvv1.SessionReply{Id: r.GetId(), Error: err.Proto()}, true
 		}
 		return nil, false

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/mem"
 
 	"github.com/kvasirdb/kvasir/internal/transport/port"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
 // pieceBytes is the size of the pieces of a reply. Each piece that has been written shows that the caller reads.
@@ -95,6 +96,7 @@ func (cs *callers) options(creds credentials.TransportCredentials) []grpc.Server
 				return nil, context.Canceled
 			}
 			defer port.Of(c.conn).End()
+			defer c.intake.claim(sizeOf(req)).release()
 			if err := c.begin(ctx); err != nil {
 				return nil, err
 			}
@@ -148,6 +150,15 @@ func (s callerStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(&owedReply{m, s.caller, false})
 }
 
+// RecvMsg ends the count of a message that has arrived. Serve does that itself for the frames of sessions, which it keeps for longer.
+func (s callerStream) RecvMsg(m any) error {
+	err := s.ServerStream.RecvMsg(m)
+	if _, session := m.(*kvv1.SessionRequest); err == nil && !session {
+		s.caller.intake.claim(sizeOf(m)).release()
+	}
+	return err
+}
+
 // knownCallers are credentials that also tell a server about each new connection.
 type knownCallers struct {
 	credentials.TransportCredentials
@@ -168,7 +179,8 @@ func (k knownCallers) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthI
 		k.callers.offers.accept(token, conn, k.callers.server.peer(raw, info))
 		return nil, nil, credentials.ErrConnDispatched
 	}
-	return begun, k.callers.connected(raw, info), nil
+	c := k.callers.connected(raw, info)
+	return newIntakeConn(begun, c), c, nil
 }
 
 // handshake makes the handshake of TLS, and answers clients that are at the wrong port, whether they have TLS or not.

@@ -124,6 +124,13 @@ func Serve[C, R any](stream ServerStream[C, R], md metadata.MD, proto Protocol[C
 		return err
 	}
 	defer leave()
+	if !stream.fromNode() {
+		release, err := caller.reserveLarge(stream.Context())
+		if err != nil {
+			return err
+		}
+		defer release()
+	}
 	token, offer := caller.offerFrames(stream.Context())
 	if offer != nil {
 		md = metadata.Join(md, metadata.Pairs(MDFrames, token))
@@ -144,7 +151,7 @@ func Serve[C, R any](stream ServerStream[C, R], md metadata.MD, proto Protocol[C
 	// Receiving cannot be interrupted before this function returns, so another goroutine receives.
 	received := make(chan error, 1)
 	go func() {
-		err := o.receive(ctx, stream, pool, handle)
+		err := o.receive(ctx, stream, &caller.intake, pool, handle)
 		received <- err
 		if err != nil {
 			cancel(err)
@@ -167,7 +174,7 @@ func Serve[C, R any](stream ServerStream[C, R], md metadata.MD, proto Protocol[C
 }
 
 // receive passes the calls of the stream to handle. It returns nil when the caller has sent its last one.
-func (o *outbox[C, R]) receive(ctx context.Context, stream ServerStream[C, R], pool *Pool, handle FrameHandler[C, R]) error {
+func (o *outbox[C, R]) receive(ctx context.Context, stream ServerStream[C, R], arriving *intake, pool *Pool, handle FrameHandler[C, R]) error {
 	for {
 		frame, err := stream.RecvFrame()
 		if errors.Is(err, io.EOF) {
@@ -179,20 +186,45 @@ func (o *outbox[C, R]) receive(ctx context.Context, stream ServerStream[C, R], p
 		if len(frame) > maxFrameCalls {
 			return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the frame has %d calls: the limit is %d", len(frame), maxFrameCalls)
 		}
-		for now := time.Now(); len(frame) > 0; {
-			n := o.admit(len(frame))
-			if n == 0 {
-				return context.Cause(ctx)
-			}
-			o.handle(ctx, now, frame[:n:n], pool, handle)
-			frame = frame[n:]
+		var memory claim
+		if !stream.fromNode() {
+			memory = arriving.claim(o.sizeOf(frame))
+		}
+		if !o.handleFrame(ctx, frame, memory, pool, handle) {
+			return context.Cause(ctx)
 		}
 	}
 }
 
+// sizeOf returns about how many bytes a frame has had on the wire.
+func (o *outbox[C, R]) sizeOf(frame []C) (size int) {
+	for _, call := range frame {
+		size += sizeOf(call) + frameHeader
+	}
+	return size
+}
+
+// handleFrame passes on the calls of a frame as fast as they are admitted, and returns false if the stream ends first. The memory of the frame
+// is released when its last calls have their replies.
+func (o *outbox[C, R]) handleFrame(ctx context.Context, frame []C, memory claim, pool *Pool, handle FrameHandler[C, R]) bool {
+	for now := time.Now(); len(frame) > 0; {
+		n := o.admit(len(frame))
+		if n == 0 {
+			break
+		}
+		f := &frameReplies[C, R]{outbox: o}
+		if n == len(frame) {
+			f.memory, memory = memory, claim{}
+		}
+		f.handle(ctx, now, frame[:n:n], pool, handle)
+		frame = frame[n:]
+	}
+	memory.release()
+	return len(frame) == 0
+}
+
 // handle passes calls that were admitted to their handler.
-func (o *outbox[C, R]) handle(ctx context.Context, received time.Time, calls []C, pool *Pool, handle FrameHandler[C, R]) {
-	f := &frameReplies[C, R]{outbox: o}
+func (f *frameReplies[C, R]) handle(ctx context.Context, received time.Time, calls []C, pool *Pool, handle FrameHandler[C, R]) {
 	f.left.Store(int64(len(calls)))
 	f.held.Store(holdAll)
 	rest := handle(ctx, received, calls, f.reply)
@@ -201,8 +233,8 @@ func (o *outbox[C, R]) handle(ctx context.Context, received time.Time, calls []C
 		return
 	}
 	f.held.Store(holdLast)
-	o.flush()
-	pool.GoFor(&o.handlers, func() {
+	f.flush()
+	pool.GoFor(&f.handlers, func() {
 		rest()
 		f.release()
 	})
@@ -213,8 +245,10 @@ func (o *outbox[C, R]) handle(ctx context.Context, received time.Time, calls []C
 // rest that it left to another goroutine.
 type frameReplies[C, R any] struct {
 	*outbox[C, R]
-	left atomic.Int64 // calls without a reply
-	held atomic.Int32 // which replies wait for the next flush
+	// memory is that of the calls.
+	memory claim
+	left   atomic.Int64 // calls without a reply
+	held   atomic.Int32 // which replies wait for the next flush
 }
 
 // Values of held. It is changed before the flush that the replies wait for.
@@ -231,6 +265,7 @@ func (f *frameReplies[C, R]) reply(r R) {
 		chans.Signal(f.queue.wake)
 	}
 	if last {
+		f.memory.release()
 		f.handlers.Done()
 	}
 }

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/sys/background"
+	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/resolver"
@@ -116,6 +117,8 @@ type Transport struct {
 	Logger *slog.Logger
 	// Ports are those of the process, whose servers accept connections with it. May be nil.
 	Ports *port.Set
+	// Budget is the memory for the requests of clients, which all servers of a process share. Nil means one of the usual size for each server.
+	Budget *budget.Budget
 	// LargeCalls counts the large values that servers are receiving. Copying one keeps a thread busy for many
 	// milliseconds, so the process should use more threads meanwhile. May be nil.
 	LargeCalls *background.Tasks
@@ -208,9 +211,7 @@ func (t Transport) NewServer(more ...grpc.ServerOption) *grpc.Server {
 			return nil
 		}),
 	}
-	known := &callers{logger: cmp.Or(t.Logger, slog.New(slog.DiscardHandler)), server: t}
-	known.ofClients.inside, known.ofNodes.inside = t.LargeCalls, t.LargeCalls
-	opts = append(opts, known.options(t.credentials(""))...)
+	opts = append(opts, t.newCallers().options(t.credentials(""))...)
 	return grpc.NewServer(append(opts, more...)...)
 }
 

@@ -337,7 +337,7 @@ func (f *Notifier) scanner() func(context.Context) {
 }
 
 func (f *Notifier) scan(ctx context.Context) error {
-	for rec, err := range f.cfg.Cluster.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(f.cfg.Namespace)) {
+	for rec, err := range f.cfg.Cluster.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(f.cfg.Namespace), client.NoSnapshot()) {
 		if err != nil {
 			return err
 		}

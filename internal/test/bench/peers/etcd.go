@@ -89,19 +89,31 @@ func (e *etcd) stop() error {
 	return e.fleet.stop()
 }
 
-// useLeader has the client ask only the leader, which saves a round trip.
-func (e *etcd) useLeader(ctx context.Context) error {
-	for _, endpoint := range e.endpoints {
+// leader returns the number of the member that leads, counted from 0.
+func (e *etcd) leader(ctx context.Context) (int, error) {
+	for i, endpoint := range e.endpoints {
 		status, err := e.client.Status(ctx, endpoint)
-		if err != nil {
-			return err
-		} else if status.Leader == status.Header.MemberId {
-			e.client.Close()
-			e.client, err = clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, DialTimeout: 5 * time.Second, Logger: zap.NewNop()})
-			return err
+		if err != nil || status.Leader == status.Header.MemberId {
+			return i, err
 		}
 	}
-	return errors.New("no member of etcd is the leader")
+	return 0, errors.New("no member of etcd is the leader")
+}
+
+// use has the client ask only some members.
+func (e *etcd) use(endpoints ...string) (err error) {
+	e.client.Close()
+	e.client, err = clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: 5 * time.Second, Logger: zap.NewNop()})
+	return err
+}
+
+// useLeader has the client ask only the leader, which saves a round trip.
+func (e *etcd) useLeader(ctx context.Context) error {
+	leader, err := e.leader(ctx)
+	if err != nil {
+		return err
+	}
+	return e.use(e.endpoints[leader])
 }
 
 type etcdStore struct{ client *clientv3.Client }

@@ -89,7 +89,7 @@ func (x NodeStatus_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeStatus_State.Descriptor instead.
 func (NodeStatus_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{68, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{74, 0}
 }
 
 type Limitation_Kind int32
@@ -103,6 +103,9 @@ const (
 	Limitation_KIND_COORDINATES_NO_READS  Limitation_Kind = 3
 	// The node refuses some requests because it receives more than it can serve.
 	Limitation_KIND_OVERLOADED Limitation_Kind = 4
+	// The syncs of the node's disk, or its round trips to most other nodes, keep taking long.
+	Limitation_KIND_SLOW_DISK    Limitation_Kind = 5
+	Limitation_KIND_SLOW_NETWORK Limitation_Kind = 6
 )
 
 // Enum value maps for Limitation_Kind.
@@ -113,6 +116,8 @@ var (
 		2: "KIND_COORDINATES_NO_WRITES",
 		3: "KIND_COORDINATES_NO_READS",
 		4: "KIND_OVERLOADED",
+		5: "KIND_SLOW_DISK",
+		6: "KIND_SLOW_NETWORK",
 	}
 	Limitation_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED":           0,
@@ -120,6 +125,8 @@ var (
 		"KIND_COORDINATES_NO_WRITES": 2,
 		"KIND_COORDINATES_NO_READS":  3,
 		"KIND_OVERLOADED":            4,
+		"KIND_SLOW_DISK":             5,
+		"KIND_SLOW_NETWORK":          6,
 	}
 )
 
@@ -147,7 +154,7 @@ func (x Limitation_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Limitation_Kind.Descriptor instead.
 func (Limitation_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{71, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{77, 0}
 }
 
 type VnodeRepair_State int32
@@ -207,7 +214,7 @@ func (x VnodeRepair_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VnodeRepair_State.Descriptor instead.
 func (VnodeRepair_State) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{87, 0}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93, 0}
 }
 
 type GetLoginsRequest struct {
@@ -704,6 +711,296 @@ func (*HoldBackResponse) Descriptor() ([]byte, []int) {
 	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{9}
 }
 
+type AddOrchestratorRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The gRPC address of the orchestrator.
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// The name of the orchestrator that is to be removed afterwards, or empty.
+	Replaces      string `protobuf:"bytes,3,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddOrchestratorRequest) Reset() {
+	*x = AddOrchestratorRequest{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddOrchestratorRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddOrchestratorRequest) ProtoMessage() {}
+
+func (x *AddOrchestratorRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddOrchestratorRequest.ProtoReflect.Descriptor instead.
+func (*AddOrchestratorRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *AddOrchestratorRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *AddOrchestratorRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *AddOrchestratorRequest) GetReplaces() string {
+	if x != nil {
+		return x.Replaces
+	}
+	return ""
+}
+
+type AddOrchestratorResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddOrchestratorResponse) Reset() {
+	*x = AddOrchestratorResponse{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddOrchestratorResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddOrchestratorResponse) ProtoMessage() {}
+
+func (x *AddOrchestratorResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddOrchestratorResponse.ProtoReflect.Descriptor instead.
+func (*AddOrchestratorResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *AddOrchestratorResponse) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type RemoveOrchestratorRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveOrchestratorRequest) Reset() {
+	*x = RemoveOrchestratorRequest{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveOrchestratorRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveOrchestratorRequest) ProtoMessage() {}
+
+func (x *RemoveOrchestratorRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveOrchestratorRequest.ProtoReflect.Descriptor instead.
+func (*RemoveOrchestratorRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *RemoveOrchestratorRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *RemoveOrchestratorRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type RemoveOrchestratorResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveOrchestratorResponse) Reset() {
+	*x = RemoveOrchestratorResponse{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveOrchestratorResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveOrchestratorResponse) ProtoMessage() {}
+
+func (x *RemoveOrchestratorResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveOrchestratorResponse.ProtoReflect.Descriptor instead.
+func (*RemoveOrchestratorResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{13}
+}
+
+type RegisterOrchestratorRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Orchestrator  *v1.Orchestrator       `protobuf:"bytes,2,opt,name=orchestrator,proto3" json:"orchestrator,omitempty"`
+	RaftAddress   string                 `protobuf:"bytes,3,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegisterOrchestratorRequest) Reset() {
+	*x = RegisterOrchestratorRequest{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegisterOrchestratorRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegisterOrchestratorRequest) ProtoMessage() {}
+
+func (x *RegisterOrchestratorRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegisterOrchestratorRequest.ProtoReflect.Descriptor instead.
+func (*RegisterOrchestratorRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *RegisterOrchestratorRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *RegisterOrchestratorRequest) GetOrchestrator() *v1.Orchestrator {
+	if x != nil {
+		return x.Orchestrator
+	}
+	return nil
+}
+
+func (x *RegisterOrchestratorRequest) GetRaftAddress() string {
+	if x != nil {
+		return x.RaftAddress
+	}
+	return ""
+}
+
+type RegisterOrchestratorResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegisterOrchestratorResponse) Reset() {
+	*x = RegisterOrchestratorResponse{}
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegisterOrchestratorResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegisterOrchestratorResponse) ProtoMessage() {}
+
+func (x *RegisterOrchestratorResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegisterOrchestratorResponse.ProtoReflect.Descriptor instead.
+func (*RegisterOrchestratorResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{15}
+}
+
 type WhoAmIRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -712,7 +1009,7 @@ type WhoAmIRequest struct {
 
 func (x *WhoAmIRequest) Reset() {
 	*x = WhoAmIRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[10]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +1021,7 @@ func (x *WhoAmIRequest) String() string {
 func (*WhoAmIRequest) ProtoMessage() {}
 
 func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[10]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +1034,7 @@ func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
 func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 type WhoAmIResponse struct {
@@ -758,7 +1055,7 @@ type WhoAmIResponse struct {
 
 func (x *WhoAmIResponse) Reset() {
 	*x = WhoAmIResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[11]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -770,7 +1067,7 @@ func (x *WhoAmIResponse) String() string {
 func (*WhoAmIResponse) ProtoMessage() {}
 
 func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[11]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -783,7 +1080,7 @@ func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
 func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WhoAmIResponse) GetUser() string {
@@ -832,7 +1129,7 @@ type NamedGrant struct {
 
 func (x *NamedGrant) Reset() {
 	*x = NamedGrant{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[12]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -844,7 +1141,7 @@ func (x *NamedGrant) String() string {
 func (*NamedGrant) ProtoMessage() {}
 
 func (x *NamedGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[12]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -857,7 +1154,7 @@ func (x *NamedGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedGrant.ProtoReflect.Descriptor instead.
 func (*NamedGrant) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *NamedGrant) GetNamespace() string {
@@ -882,7 +1179,7 @@ type GetAccessRequest struct {
 
 func (x *GetAccessRequest) Reset() {
 	*x = GetAccessRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[13]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +1191,7 @@ func (x *GetAccessRequest) String() string {
 func (*GetAccessRequest) ProtoMessage() {}
 
 func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[13]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +1204,7 @@ func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 type GetAccessResponse struct {
@@ -922,7 +1219,7 @@ type GetAccessResponse struct {
 
 func (x *GetAccessResponse) Reset() {
 	*x = GetAccessResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[14]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -934,7 +1231,7 @@ func (x *GetAccessResponse) String() string {
 func (*GetAccessResponse) ProtoMessage() {}
 
 func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[14]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -947,7 +1244,7 @@ func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessResponse.ProtoReflect.Descriptor instead.
 func (*GetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetAccessResponse) GetAccess() *v1.Access {
@@ -980,7 +1277,7 @@ type ChangeAccessRequest struct {
 
 func (x *ChangeAccessRequest) Reset() {
 	*x = ChangeAccessRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[15]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1289,7 @@ func (x *ChangeAccessRequest) String() string {
 func (*ChangeAccessRequest) ProtoMessage() {}
 
 func (x *ChangeAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[15]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1302,7 @@ func (x *ChangeAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccessRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAccessRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ChangeAccessRequest) GetEdits() []*AccessEdit {
@@ -1067,7 +1364,7 @@ type AccessEdit struct {
 
 func (x *AccessEdit) Reset() {
 	*x = AccessEdit{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[16]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1079,7 +1376,7 @@ func (x *AccessEdit) String() string {
 func (*AccessEdit) ProtoMessage() {}
 
 func (x *AccessEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[16]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1092,7 +1389,7 @@ func (x *AccessEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessEdit.ProtoReflect.Descriptor instead.
 func (*AccessEdit) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AccessEdit) GetOf() isAccessEdit_Of {
@@ -1346,7 +1643,7 @@ type AddEdit struct {
 
 func (x *AddEdit) Reset() {
 	*x = AddEdit{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[17]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1358,7 +1655,7 @@ func (x *AddEdit) String() string {
 func (*AddEdit) ProtoMessage() {}
 
 func (x *AddEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[17]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1371,7 +1668,7 @@ func (x *AddEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddEdit.ProtoReflect.Descriptor instead.
 func (*AddEdit) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AddEdit) GetHome() string {
@@ -1389,7 +1686,7 @@ type RemoveEdit struct {
 
 func (x *RemoveEdit) Reset() {
 	*x = RemoveEdit{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[18]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1698,7 @@ func (x *RemoveEdit) String() string {
 func (*RemoveEdit) ProtoMessage() {}
 
 func (x *RemoveEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[18]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1711,7 @@ func (x *RemoveEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveEdit.ProtoReflect.Descriptor instead.
 func (*RemoveEdit) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 type ChangeAccessResponse struct {
@@ -1432,7 +1729,7 @@ type ChangeAccessResponse struct {
 
 func (x *ChangeAccessResponse) Reset() {
 	*x = ChangeAccessResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[19]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +1741,7 @@ func (x *ChangeAccessResponse) String() string {
 func (*ChangeAccessResponse) ProtoMessage() {}
 
 func (x *ChangeAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[19]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +1754,7 @@ func (x *ChangeAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccessResponse.ProtoReflect.Descriptor instead.
 func (*ChangeAccessResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ChangeAccessResponse) GetVersion() uint64 {
@@ -1527,7 +1824,7 @@ type RegisterNodeRequest struct {
 
 func (x *RegisterNodeRequest) Reset() {
 	*x = RegisterNodeRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[20]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1539,7 +1836,7 @@ func (x *RegisterNodeRequest) String() string {
 func (*RegisterNodeRequest) ProtoMessage() {}
 
 func (x *RegisterNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[20]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1552,7 +1849,7 @@ func (x *RegisterNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterNodeRequest.ProtoReflect.Descriptor instead.
 func (*RegisterNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RegisterNodeRequest) GetClusterId() string {
@@ -1677,7 +1974,7 @@ type RegisterNodeResponse struct {
 
 func (x *RegisterNodeResponse) Reset() {
 	*x = RegisterNodeResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[21]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1689,7 +1986,7 @@ func (x *RegisterNodeResponse) String() string {
 func (*RegisterNodeResponse) ProtoMessage() {}
 
 func (x *RegisterNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[21]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1702,7 +1999,7 @@ func (x *RegisterNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterNodeResponse.ProtoReflect.Descriptor instead.
 func (*RegisterNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RegisterNodeResponse) GetIncarnation() uint64 {
@@ -1761,7 +2058,7 @@ type NamespaceSettings struct {
 
 func (x *NamespaceSettings) Reset() {
 	*x = NamespaceSettings{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[22]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +2070,7 @@ func (x *NamespaceSettings) String() string {
 func (*NamespaceSettings) ProtoMessage() {}
 
 func (x *NamespaceSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[22]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +2083,7 @@ func (x *NamespaceSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceSettings.ProtoReflect.Descriptor instead.
 func (*NamespaceSettings) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NamespaceSettings) GetN() uint32 {
@@ -1953,7 +2250,7 @@ type CreateNamespaceRequest struct {
 
 func (x *CreateNamespaceRequest) Reset() {
 	*x = CreateNamespaceRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[23]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2262,7 @@ func (x *CreateNamespaceRequest) String() string {
 func (*CreateNamespaceRequest) ProtoMessage() {}
 
 func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[23]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2275,7 @@ func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CreateNamespaceRequest) GetName() string {
@@ -2006,7 +2303,7 @@ type CreateNamespaceResponse struct {
 
 func (x *CreateNamespaceResponse) Reset() {
 	*x = CreateNamespaceResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[24]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2315,7 @@ func (x *CreateNamespaceResponse) String() string {
 func (*CreateNamespaceResponse) ProtoMessage() {}
 
 func (x *CreateNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[24]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2328,7 @@ func (x *CreateNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CreateNamespaceResponse) GetNamespace() *v1.Namespace {
@@ -2069,7 +2366,7 @@ type UpdateNamespaceRequest struct {
 
 func (x *UpdateNamespaceRequest) Reset() {
 	*x = UpdateNamespaceRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[25]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2081,7 +2378,7 @@ func (x *UpdateNamespaceRequest) String() string {
 func (*UpdateNamespaceRequest) ProtoMessage() {}
 
 func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[25]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2094,7 +2391,7 @@ func (x *UpdateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *UpdateNamespaceRequest) GetName() string {
@@ -2138,7 +2435,7 @@ type UpdateNamespaceResponse struct {
 
 func (x *UpdateNamespaceResponse) Reset() {
 	*x = UpdateNamespaceResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[26]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2150,7 +2447,7 @@ func (x *UpdateNamespaceResponse) String() string {
 func (*UpdateNamespaceResponse) ProtoMessage() {}
 
 func (x *UpdateNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[26]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2163,7 +2460,7 @@ func (x *UpdateNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *UpdateNamespaceResponse) GetNamespace() *v1.Namespace {
@@ -2203,7 +2500,7 @@ type DropNamespaceRequest struct {
 
 func (x *DropNamespaceRequest) Reset() {
 	*x = DropNamespaceRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2215,7 +2512,7 @@ func (x *DropNamespaceRequest) String() string {
 func (*DropNamespaceRequest) ProtoMessage() {}
 
 func (x *DropNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[27]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2228,7 +2525,7 @@ func (x *DropNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*DropNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DropNamespaceRequest) GetName() string {
@@ -2247,7 +2544,7 @@ type DropNamespaceResponse struct {
 
 func (x *DropNamespaceResponse) Reset() {
 	*x = DropNamespaceResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2259,7 +2556,7 @@ func (x *DropNamespaceResponse) String() string {
 func (*DropNamespaceResponse) ProtoMessage() {}
 
 func (x *DropNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[28]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2272,7 +2569,7 @@ func (x *DropNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*DropNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DropNamespaceResponse) GetEpoch() uint64 {
@@ -2295,7 +2592,7 @@ type RenameNamespaceRequest struct {
 
 func (x *RenameNamespaceRequest) Reset() {
 	*x = RenameNamespaceRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2307,7 +2604,7 @@ func (x *RenameNamespaceRequest) String() string {
 func (*RenameNamespaceRequest) ProtoMessage() {}
 
 func (x *RenameNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[29]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2320,7 +2617,7 @@ func (x *RenameNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RenameNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RenameNamespaceRequest) GetName() string {
@@ -2353,7 +2650,7 @@ type RenameNamespaceResponse struct {
 
 func (x *RenameNamespaceResponse) Reset() {
 	*x = RenameNamespaceResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2365,7 +2662,7 @@ func (x *RenameNamespaceResponse) String() string {
 func (*RenameNamespaceResponse) ProtoMessage() {}
 
 func (x *RenameNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[30]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2378,7 +2675,7 @@ func (x *RenameNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*RenameNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RenameNamespaceResponse) GetEpoch() uint64 {
@@ -2405,7 +2702,7 @@ type UpdateSettingsRequest struct {
 
 func (x *UpdateSettingsRequest) Reset() {
 	*x = UpdateSettingsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2417,7 +2714,7 @@ func (x *UpdateSettingsRequest) String() string {
 func (*UpdateSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[31]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2430,7 +2727,7 @@ func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *UpdateSettingsRequest) GetValues() map[string]string {
@@ -2472,7 +2769,7 @@ type UpdateSettingsResponse struct {
 
 func (x *UpdateSettingsResponse) Reset() {
 	*x = UpdateSettingsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2484,7 +2781,7 @@ func (x *UpdateSettingsResponse) String() string {
 func (*UpdateSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[32]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2497,7 +2794,7 @@ func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *UpdateSettingsResponse) GetBefore() *v1.SettingsVersion {
@@ -2529,7 +2826,7 @@ type ListSettingsRequest struct {
 
 func (x *ListSettingsRequest) Reset() {
 	*x = ListSettingsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2541,7 +2838,7 @@ func (x *ListSettingsRequest) String() string {
 func (*ListSettingsRequest) ProtoMessage() {}
 
 func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[33]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2554,7 +2851,7 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 type ListSettingsResponse struct {
@@ -2567,7 +2864,7 @@ type ListSettingsResponse struct {
 
 func (x *ListSettingsResponse) Reset() {
 	*x = ListSettingsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2876,7 @@ func (x *ListSettingsResponse) String() string {
 func (*ListSettingsResponse) ProtoMessage() {}
 
 func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2889,7 @@ func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ListSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListSettingsResponse) GetVersions() []*v1.SettingsVersion {
@@ -2612,7 +2909,7 @@ type GetCapacityRequest struct {
 
 func (x *GetCapacityRequest) Reset() {
 	*x = GetCapacityRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2921,7 @@ func (x *GetCapacityRequest) String() string {
 func (*GetCapacityRequest) ProtoMessage() {}
 
 func (x *GetCapacityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2934,7 @@ func (x *GetCapacityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCapacityRequest.ProtoReflect.Descriptor instead.
 func (*GetCapacityRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetCapacityRequest) GetLoadHistory() bool {
@@ -2675,7 +2972,7 @@ type GetCapacityResponse struct {
 
 func (x *GetCapacityResponse) Reset() {
 	*x = GetCapacityResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2687,7 +2984,7 @@ func (x *GetCapacityResponse) String() string {
 func (*GetCapacityResponse) ProtoMessage() {}
 
 func (x *GetCapacityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2700,7 +2997,7 @@ func (x *GetCapacityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCapacityResponse.ProtoReflect.Descriptor instead.
 func (*GetCapacityResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetCapacityResponse) GetSettings() *v1.Settings {
@@ -2805,7 +3102,7 @@ type LoadHistory struct {
 
 func (x *LoadHistory) Reset() {
 	*x = LoadHistory{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +3114,7 @@ func (x *LoadHistory) String() string {
 func (*LoadHistory) ProtoMessage() {}
 
 func (x *LoadHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +3127,7 @@ func (x *LoadHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistory.ProtoReflect.Descriptor instead.
 func (*LoadHistory) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LoadHistory) GetSamples() []*LoadSample {
@@ -2852,7 +3149,7 @@ type LoadSample struct {
 
 func (x *LoadSample) Reset() {
 	*x = LoadSample{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2864,7 +3161,7 @@ func (x *LoadSample) String() string {
 func (*LoadSample) ProtoMessage() {}
 
 func (x *LoadSample) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2877,7 +3174,7 @@ func (x *LoadSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadSample.ProtoReflect.Descriptor instead.
 func (*LoadSample) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LoadSample) GetAgeMs() uint64 {
@@ -2919,7 +3216,7 @@ type CapacityNode struct {
 
 func (x *CapacityNode) Reset() {
 	*x = CapacityNode{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3228,7 @@ func (x *CapacityNode) String() string {
 func (*CapacityNode) ProtoMessage() {}
 
 func (x *CapacityNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3241,7 @@ func (x *CapacityNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CapacityNode.ProtoReflect.Descriptor instead.
 func (*CapacityNode) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CapacityNode) GetIncarnation() uint64 {
@@ -3022,7 +3319,7 @@ type CapacitySignal struct {
 
 func (x *CapacitySignal) Reset() {
 	*x = CapacitySignal{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3034,7 +3331,7 @@ func (x *CapacitySignal) String() string {
 func (*CapacitySignal) ProtoMessage() {}
 
 func (x *CapacitySignal) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3047,7 +3344,7 @@ func (x *CapacitySignal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CapacitySignal.ProtoReflect.Descriptor instead.
 func (*CapacitySignal) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CapacitySignal) GetName() string {
@@ -3121,7 +3418,7 @@ type ListProvisionsRequest struct {
 
 func (x *ListProvisionsRequest) Reset() {
 	*x = ListProvisionsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3430,7 @@ func (x *ListProvisionsRequest) String() string {
 func (*ListProvisionsRequest) ProtoMessage() {}
 
 func (x *ListProvisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3443,7 @@ func (x *ListProvisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProvisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListProvisionsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 type ListProvisionsResponse struct {
@@ -3159,7 +3456,7 @@ type ListProvisionsResponse struct {
 
 func (x *ListProvisionsResponse) Reset() {
 	*x = ListProvisionsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3171,7 +3468,7 @@ func (x *ListProvisionsResponse) String() string {
 func (*ListProvisionsResponse) ProtoMessage() {}
 
 func (x *ListProvisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3184,7 +3481,7 @@ func (x *ListProvisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProvisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListProvisionsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListProvisionsResponse) GetProvisions() []*v1.Provision {
@@ -3209,7 +3506,7 @@ type AcceptLossRequest struct {
 
 func (x *AcceptLossRequest) Reset() {
 	*x = AcceptLossRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3221,7 +3518,7 @@ func (x *AcceptLossRequest) String() string {
 func (*AcceptLossRequest) ProtoMessage() {}
 
 func (x *AcceptLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3234,7 +3531,7 @@ func (x *AcceptLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptLossRequest.ProtoReflect.Descriptor instead.
 func (*AcceptLossRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AcceptLossRequest) GetVnodes() []uint32 {
@@ -3270,7 +3567,7 @@ type AcceptLossResponse struct {
 
 func (x *AcceptLossResponse) Reset() {
 	*x = AcceptLossResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3282,7 +3579,7 @@ func (x *AcceptLossResponse) String() string {
 func (*AcceptLossResponse) ProtoMessage() {}
 
 func (x *AcceptLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3295,7 +3592,7 @@ func (x *AcceptLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptLossResponse.ProtoReflect.Descriptor instead.
 func (*AcceptLossResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AcceptLossResponse) GetLoss() *v1.Loss {
@@ -3329,7 +3626,7 @@ type ListChangesRequest struct {
 
 func (x *ListChangesRequest) Reset() {
 	*x = ListChangesRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3638,7 @@ func (x *ListChangesRequest) String() string {
 func (*ListChangesRequest) ProtoMessage() {}
 
 func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3651,7 @@ func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesRequest.ProtoReflect.Descriptor instead.
 func (*ListChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListChangesRequest) GetSubject() string {
@@ -3402,7 +3699,7 @@ type ListChangesResponse struct {
 
 func (x *ListChangesResponse) Reset() {
 	*x = ListChangesResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3414,7 +3711,7 @@ func (x *ListChangesResponse) String() string {
 func (*ListChangesResponse) ProtoMessage() {}
 
 func (x *ListChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3427,7 +3724,7 @@ func (x *ListChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesResponse.ProtoReflect.Descriptor instead.
 func (*ListChangesResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListChangesResponse) GetChanges() []*v1.Change {
@@ -3449,7 +3746,7 @@ type StartOperationRequest struct {
 
 func (x *StartOperationRequest) Reset() {
 	*x = StartOperationRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3461,7 +3758,7 @@ func (x *StartOperationRequest) String() string {
 func (*StartOperationRequest) ProtoMessage() {}
 
 func (x *StartOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3474,7 +3771,7 @@ func (x *StartOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartOperationRequest.ProtoReflect.Descriptor instead.
 func (*StartOperationRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *StartOperationRequest) GetEpoch() uint64 {
@@ -3500,7 +3797,7 @@ type StartOperationResponse struct {
 
 func (x *StartOperationResponse) Reset() {
 	*x = StartOperationResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3512,7 +3809,7 @@ func (x *StartOperationResponse) String() string {
 func (*StartOperationResponse) ProtoMessage() {}
 
 func (x *StartOperationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3525,7 +3822,7 @@ func (x *StartOperationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartOperationResponse.ProtoReflect.Descriptor instead.
 func (*StartOperationResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *StartOperationResponse) GetOperation() *v1.Operation {
@@ -3546,7 +3843,7 @@ type SteerOperationRequest struct {
 
 func (x *SteerOperationRequest) Reset() {
 	*x = SteerOperationRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3558,7 +3855,7 @@ func (x *SteerOperationRequest) String() string {
 func (*SteerOperationRequest) ProtoMessage() {}
 
 func (x *SteerOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3571,7 +3868,7 @@ func (x *SteerOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerOperationRequest.ProtoReflect.Descriptor instead.
 func (*SteerOperationRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SteerOperationRequest) GetId() uint64 {
@@ -3597,7 +3894,7 @@ type SteerOperationResponse struct {
 
 func (x *SteerOperationResponse) Reset() {
 	*x = SteerOperationResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3609,7 +3906,7 @@ func (x *SteerOperationResponse) String() string {
 func (*SteerOperationResponse) ProtoMessage() {}
 
 func (x *SteerOperationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3622,7 +3919,7 @@ func (x *SteerOperationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerOperationResponse.ProtoReflect.Descriptor instead.
 func (*SteerOperationResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SteerOperationResponse) GetOperation() *v1.Operation {
@@ -3642,7 +3939,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3951,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +3964,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListOperationsRequest) GetId() uint64 {
@@ -3691,7 +3988,7 @@ type ListOperationsResponse struct {
 
 func (x *ListOperationsResponse) Reset() {
 	*x = ListOperationsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3703,7 +4000,7 @@ func (x *ListOperationsResponse) String() string {
 func (*ListOperationsResponse) ProtoMessage() {}
 
 func (x *ListOperationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3716,7 +4013,7 @@ func (x *ListOperationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsResponse.ProtoReflect.Descriptor instead.
 func (*ListOperationsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListOperationsResponse) GetOperations() []*ObservedOperation {
@@ -3751,7 +4048,7 @@ type ReportOperationRequest struct {
 
 func (x *ReportOperationRequest) Reset() {
 	*x = ReportOperationRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +4060,7 @@ func (x *ReportOperationRequest) String() string {
 func (*ReportOperationRequest) ProtoMessage() {}
 
 func (x *ReportOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +4073,7 @@ func (x *ReportOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportOperationRequest.ProtoReflect.Descriptor instead.
 func (*ReportOperationRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReportOperationRequest) GetOperation() *ObservedOperation {
@@ -3796,7 +4093,7 @@ type ReportOperationResponse struct {
 
 func (x *ReportOperationResponse) Reset() {
 	*x = ReportOperationResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3808,7 +4105,7 @@ func (x *ReportOperationResponse) String() string {
 func (*ReportOperationResponse) ProtoMessage() {}
 
 func (x *ReportOperationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3821,7 +4118,7 @@ func (x *ReportOperationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportOperationResponse.ProtoReflect.Descriptor instead.
 func (*ReportOperationResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ReportOperationResponse) GetState() v1.Operation_State {
@@ -3846,7 +4143,7 @@ type ObservedOperation struct {
 
 func (x *ObservedOperation) Reset() {
 	*x = ObservedOperation{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3858,7 +4155,7 @@ func (x *ObservedOperation) String() string {
 func (*ObservedOperation) ProtoMessage() {}
 
 func (x *ObservedOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3871,7 +4168,7 @@ func (x *ObservedOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedOperation.ProtoReflect.Descriptor instead.
 func (*ObservedOperation) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ObservedOperation) GetOperation() *v1.Operation {
@@ -3920,7 +4217,7 @@ type MoveProgress struct {
 
 func (x *MoveProgress) Reset() {
 	*x = MoveProgress{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3932,7 +4229,7 @@ func (x *MoveProgress) String() string {
 func (*MoveProgress) ProtoMessage() {}
 
 func (x *MoveProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3945,7 +4242,7 @@ func (x *MoveProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveProgress.ProtoReflect.Descriptor instead.
 func (*MoveProgress) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *MoveProgress) GetMove() *v1.Move {
@@ -4000,7 +4297,7 @@ type GetHotKeysRequest struct {
 
 func (x *GetHotKeysRequest) Reset() {
 	*x = GetHotKeysRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4012,7 +4309,7 @@ func (x *GetHotKeysRequest) String() string {
 func (*GetHotKeysRequest) ProtoMessage() {}
 
 func (x *GetHotKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4025,7 +4322,7 @@ func (x *GetHotKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHotKeysRequest.ProtoReflect.Descriptor instead.
 func (*GetHotKeysRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetHotKeysRequest) GetLimit() uint32 {
@@ -4053,7 +4350,7 @@ type GetHotKeysResponse struct {
 
 func (x *GetHotKeysResponse) Reset() {
 	*x = GetHotKeysResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4065,7 +4362,7 @@ func (x *GetHotKeysResponse) String() string {
 func (*GetHotKeysResponse) ProtoMessage() {}
 
 func (x *GetHotKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4078,7 +4375,7 @@ func (x *GetHotKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHotKeysResponse.ProtoReflect.Descriptor instead.
 func (*GetHotKeysResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetHotKeysResponse) GetKeys() []*HotKey {
@@ -4130,7 +4427,7 @@ type PartitionSize struct {
 
 func (x *PartitionSize) Reset() {
 	*x = PartitionSize{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4142,7 +4439,7 @@ func (x *PartitionSize) String() string {
 func (*PartitionSize) ProtoMessage() {}
 
 func (x *PartitionSize) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4155,7 +4452,7 @@ func (x *PartitionSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionSize.ProtoReflect.Descriptor instead.
 func (*PartitionSize) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PartitionSize) GetNamespaceId() uint32 {
@@ -4201,7 +4498,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4213,7 +4510,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4226,7 +4523,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *HotKey) GetNamespaceId() uint32 {
@@ -4272,7 +4569,7 @@ type GetNodeUseRequest struct {
 
 func (x *GetNodeUseRequest) Reset() {
 	*x = GetNodeUseRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4284,7 +4581,7 @@ func (x *GetNodeUseRequest) String() string {
 func (*GetNodeUseRequest) ProtoMessage() {}
 
 func (x *GetNodeUseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4297,7 +4594,7 @@ func (x *GetNodeUseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeUseRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeUseRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 // GetNodeUseResponse says how much a node holds of each vnode that it is an endpoint of.
@@ -4311,7 +4608,7 @@ type GetNodeUseResponse struct {
 
 func (x *GetNodeUseResponse) Reset() {
 	*x = GetNodeUseResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4620,7 @@ func (x *GetNodeUseResponse) String() string {
 func (*GetNodeUseResponse) ProtoMessage() {}
 
 func (x *GetNodeUseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4633,7 @@ func (x *GetNodeUseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeUseResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeUseResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetNodeUseResponse) GetVnodes() []*VnodeUse {
@@ -4366,7 +4663,7 @@ type VnodeLoad struct {
 
 func (x *VnodeLoad) Reset() {
 	*x = VnodeLoad{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4378,7 +4675,7 @@ func (x *VnodeLoad) String() string {
 func (*VnodeLoad) ProtoMessage() {}
 
 func (x *VnodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4391,7 +4688,7 @@ func (x *VnodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeLoad.ProtoReflect.Descriptor instead.
 func (*VnodeLoad) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *VnodeLoad) GetNamespaceId() uint32 {
@@ -4433,7 +4730,7 @@ type VnodeUse struct {
 
 func (x *VnodeUse) Reset() {
 	*x = VnodeUse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4445,7 +4742,7 @@ func (x *VnodeUse) String() string {
 func (*VnodeUse) ProtoMessage() {}
 
 func (x *VnodeUse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4458,7 +4755,7 @@ func (x *VnodeUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeUse.ProtoReflect.Descriptor instead.
 func (*VnodeUse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *VnodeUse) GetNamespaceId() uint32 {
@@ -4504,7 +4801,7 @@ type GetNodeStatusRequest struct {
 
 func (x *GetNodeStatusRequest) Reset() {
 	*x = GetNodeStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4516,7 +4813,7 @@ func (x *GetNodeStatusRequest) String() string {
 func (*GetNodeStatusRequest) ProtoMessage() {}
 
 func (x *GetNodeStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4529,7 +4826,7 @@ func (x *GetNodeStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 type OperationStats struct {
@@ -4545,7 +4842,7 @@ type OperationStats struct {
 
 func (x *OperationStats) Reset() {
 	*x = OperationStats{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4557,7 +4854,7 @@ func (x *OperationStats) String() string {
 func (*OperationStats) ProtoMessage() {}
 
 func (x *OperationStats) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4570,7 +4867,7 @@ func (x *OperationStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationStats.ProtoReflect.Descriptor instead.
 func (*OperationStats) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *OperationStats) GetPerSecond() float64 {
@@ -4620,7 +4917,7 @@ type HintBacklog struct {
 
 func (x *HintBacklog) Reset() {
 	*x = HintBacklog{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4632,7 +4929,7 @@ func (x *HintBacklog) String() string {
 func (*HintBacklog) ProtoMessage() {}
 
 func (x *HintBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4645,7 +4942,7 @@ func (x *HintBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintBacklog.ProtoReflect.Descriptor instead.
 func (*HintBacklog) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *HintBacklog) GetTarget() uint64 {
@@ -4750,14 +5047,20 @@ type NodeStatus struct {
 	Links []*LinkStatus `protobuf:"bytes,58,rep,name=links,proto3" json:"links,omitempty"`
 	// The namespaces that have had slow, aborted or limited requests at this node in the last minute,
 	// or are near their size: at most 32.
-	Troubled      []*NamespaceUse `protobuf:"bytes,59,rep,name=troubled,proto3" json:"troubled,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Troubled []*NamespaceUse `protobuf:"bytes,59,rep,name=troubled,proto3" json:"troubled,omitempty"`
+	// For how long the node has had a limitation for a slow disk or network, or 0.
+	SlowForMs uint64 `protobuf:"varint,60,opt,name=slow_for_ms,json=slowForMs,proto3" json:"slow_for_ms,omitempty"`
+	// The free space that the node keeps for the writes of clients, and for how long it has had less.
+	// It stores no moved or copied data meanwhile.
+	DiskReserveBytes uint64 `protobuf:"varint,61,opt,name=disk_reserve_bytes,json=diskReserveBytes,proto3" json:"disk_reserve_bytes,omitempty"`
+	DiskLowForMs     uint64 `protobuf:"varint,62,opt,name=disk_low_for_ms,json=diskLowForMs,proto3" json:"disk_low_for_ms,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4769,7 +5072,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4782,7 +5085,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *NodeStatus) GetIncarnation() uint64 {
@@ -5079,6 +5382,27 @@ func (x *NodeStatus) GetTroubled() []*NamespaceUse {
 	return nil
 }
 
+func (x *NodeStatus) GetSlowForMs() uint64 {
+	if x != nil {
+		return x.SlowForMs
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetDiskReserveBytes() uint64 {
+	if x != nil {
+		return x.DiskReserveBytes
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetDiskLowForMs() uint64 {
+	if x != nil {
+		return x.DiskLowForMs
+	}
+	return 0
+}
+
 type ExpiringLogin struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
@@ -5091,7 +5415,7 @@ type ExpiringLogin struct {
 
 func (x *ExpiringLogin) Reset() {
 	*x = ExpiringLogin{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5103,7 +5427,7 @@ func (x *ExpiringLogin) String() string {
 func (*ExpiringLogin) ProtoMessage() {}
 
 func (x *ExpiringLogin) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5116,7 +5440,7 @@ func (x *ExpiringLogin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpiringLogin.ProtoReflect.Descriptor instead.
 func (*ExpiringLogin) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ExpiringLogin) GetUser() string {
@@ -5161,7 +5485,7 @@ type AccessStatus struct {
 
 func (x *AccessStatus) Reset() {
 	*x = AccessStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5173,7 +5497,7 @@ func (x *AccessStatus) String() string {
 func (*AccessStatus) ProtoMessage() {}
 
 func (x *AccessStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5186,7 +5510,7 @@ func (x *AccessStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessStatus.ProtoReflect.Descriptor instead.
 func (*AccessStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AccessStatus) GetNotAProcess() string {
@@ -5236,7 +5560,7 @@ type Limitation struct {
 
 func (x *Limitation) Reset() {
 	*x = Limitation{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5248,7 +5572,7 @@ func (x *Limitation) String() string {
 func (*Limitation) ProtoMessage() {}
 
 func (x *Limitation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5261,7 +5585,7 @@ func (x *Limitation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limitation.ProtoReflect.Descriptor instead.
 func (*Limitation) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Limitation) GetKind() Limitation_Kind {
@@ -5291,7 +5615,7 @@ type VnodeRange struct {
 
 func (x *VnodeRange) Reset() {
 	*x = VnodeRange{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5627,7 @@ func (x *VnodeRange) String() string {
 func (*VnodeRange) ProtoMessage() {}
 
 func (x *VnodeRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5640,7 @@ func (x *VnodeRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeRange.ProtoReflect.Descriptor instead.
 func (*VnodeRange) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *VnodeRange) GetFirstNamespaceId() uint32 {
@@ -5367,7 +5691,7 @@ type CopyProgress struct {
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5379,7 +5703,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5392,7 +5716,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CopyProgress) GetVnode() uint32 {
@@ -5458,7 +5782,7 @@ type Filling struct {
 
 func (x *Filling) Reset() {
 	*x = Filling{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5470,7 +5794,7 @@ func (x *Filling) String() string {
 func (*Filling) ProtoMessage() {}
 
 func (x *Filling) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5483,7 +5807,7 @@ func (x *Filling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Filling.ProtoReflect.Descriptor instead.
 func (*Filling) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Filling) GetVnode() uint32 {
@@ -5553,7 +5877,7 @@ type QueueDepth struct {
 
 func (x *QueueDepth) Reset() {
 	*x = QueueDepth{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5565,7 +5889,7 @@ func (x *QueueDepth) String() string {
 func (*QueueDepth) ProtoMessage() {}
 
 func (x *QueueDepth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5578,7 +5902,7 @@ func (x *QueueDepth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueDepth.ProtoReflect.Descriptor instead.
 func (*QueueDepth) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *QueueDepth) GetName() string {
@@ -5611,7 +5935,7 @@ type GetNodeStatusResponse struct {
 
 func (x *GetNodeStatusResponse) Reset() {
 	*x = GetNodeStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5623,7 +5947,7 @@ func (x *GetNodeStatusResponse) String() string {
 func (*GetNodeStatusResponse) ProtoMessage() {}
 
 func (x *GetNodeStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5636,7 +5960,7 @@ func (x *GetNodeStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *GetNodeStatusResponse) GetStatus() *NodeStatus {
@@ -5654,7 +5978,7 @@ type GetOrchestratorStatusRequest struct {
 
 func (x *GetOrchestratorStatusRequest) Reset() {
 	*x = GetOrchestratorStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5666,7 +5990,7 @@ func (x *GetOrchestratorStatusRequest) String() string {
 func (*GetOrchestratorStatusRequest) ProtoMessage() {}
 
 func (x *GetOrchestratorStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5679,7 +6003,7 @@ func (x *GetOrchestratorStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOrchestratorStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetOrchestratorStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 type OrchestratorStatus struct {
@@ -5704,14 +6028,21 @@ type OrchestratorStatus struct {
 	// As in NodeStatus.
 	Level uint32 `protobuf:"varint,13,opt,name=level,proto3" json:"level,omitempty"`
 	// The setting hold_version: the cluster version does not rise above it. 0 if it is not set.
-	HeldVersion   uint32 `protobuf:"varint,14,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
+	HeldVersion uint32 `protobuf:"varint,14,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
+	// About how long the syncs of its disk take. 0 if the disk is not slow.
+	SlowSyncMs uint64 `protobuf:"varint,15,opt,name=slow_sync_ms,json=slowSyncMs,proto3" json:"slow_sync_ms,omitempty"`
+	// For how long its disk has been slow. 0 if it is not, or only for a moment.
+	SlowForMs   uint64 `protobuf:"varint,16,opt,name=slow_for_ms,json=slowForMs,proto3" json:"slow_for_ms,omitempty"`
+	RaftAddress string `protobuf:"bytes,17,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
+	// With an empty data directory it would found a cluster without asking another orchestrator.
+	FoundsAlone   bool `protobuf:"varint,18,opt,name=founds_alone,json=foundsAlone,proto3" json:"founds_alone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OrchestratorStatus) Reset() {
 	*x = OrchestratorStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5723,7 +6054,7 @@ func (x *OrchestratorStatus) String() string {
 func (*OrchestratorStatus) ProtoMessage() {}
 
 func (x *OrchestratorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5736,7 +6067,7 @@ func (x *OrchestratorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrchestratorStatus.ProtoReflect.Descriptor instead.
 func (*OrchestratorStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *OrchestratorStatus) GetName() string {
@@ -5837,6 +6168,34 @@ func (x *OrchestratorStatus) GetHeldVersion() uint32 {
 	return 0
 }
 
+func (x *OrchestratorStatus) GetSlowSyncMs() uint64 {
+	if x != nil {
+		return x.SlowSyncMs
+	}
+	return 0
+}
+
+func (x *OrchestratorStatus) GetSlowForMs() uint64 {
+	if x != nil {
+		return x.SlowForMs
+	}
+	return 0
+}
+
+func (x *OrchestratorStatus) GetRaftAddress() string {
+	if x != nil {
+		return x.RaftAddress
+	}
+	return ""
+}
+
+func (x *OrchestratorStatus) GetFoundsAlone() bool {
+	if x != nil {
+		return x.FoundsAlone
+	}
+	return false
+}
+
 type GetOrchestratorStatusResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        *OrchestratorStatus    `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -5846,7 +6205,7 @@ type GetOrchestratorStatusResponse struct {
 
 func (x *GetOrchestratorStatusResponse) Reset() {
 	*x = GetOrchestratorStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5858,7 +6217,7 @@ func (x *GetOrchestratorStatusResponse) String() string {
 func (*GetOrchestratorStatusResponse) ProtoMessage() {}
 
 func (x *GetOrchestratorStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5871,7 +6230,7 @@ func (x *GetOrchestratorStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOrchestratorStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetOrchestratorStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *GetOrchestratorStatusResponse) GetStatus() *OrchestratorStatus {
@@ -5889,7 +6248,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5901,7 +6260,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5914,7 +6273,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 type ObservedNode struct {
@@ -5934,7 +6293,7 @@ type ObservedNode struct {
 
 func (x *ObservedNode) Reset() {
 	*x = ObservedNode{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5946,7 +6305,7 @@ func (x *ObservedNode) String() string {
 func (*ObservedNode) ProtoMessage() {}
 
 func (x *ObservedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5959,7 +6318,7 @@ func (x *ObservedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedNode.ProtoReflect.Descriptor instead.
 func (*ObservedNode) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ObservedNode) GetHealth() *v1.NodeHealth {
@@ -6012,7 +6371,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6024,7 +6383,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6037,7 +6396,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *HealthCheck) GetAgeMs() uint64 {
@@ -6069,17 +6428,19 @@ func (x *HealthCheck) GetWhat() string {
 }
 
 type ObservedOrchestrator struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Reachable     bool                   `protobuf:"varint,2,opt,name=reachable,proto3" json:"reachable,omitempty"`
-	Status        *OrchestratorStatus    `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Reachable bool                   `protobuf:"varint,2,opt,name=reachable,proto3" json:"reachable,omitempty"`
+	Status    *OrchestratorStatus    `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	// It was added, and does not vote until it has caught up. Only orchestrators know this.
+	Joining       bool `protobuf:"varint,4,opt,name=joining,proto3" json:"joining,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ObservedOrchestrator) Reset() {
 	*x = ObservedOrchestrator{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6091,7 +6452,7 @@ func (x *ObservedOrchestrator) String() string {
 func (*ObservedOrchestrator) ProtoMessage() {}
 
 func (x *ObservedOrchestrator) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6104,7 +6465,7 @@ func (x *ObservedOrchestrator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedOrchestrator.ProtoReflect.Descriptor instead.
 func (*ObservedOrchestrator) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ObservedOrchestrator) GetName() string {
@@ -6126,6 +6487,13 @@ func (x *ObservedOrchestrator) GetStatus() *OrchestratorStatus {
 		return x.Status
 	}
 	return nil
+}
+
+func (x *ObservedOrchestrator) GetJoining() bool {
+	if x != nil {
+		return x.Joining
+	}
+	return false
 }
 
 type GetClusterStatusResponse struct {
@@ -6150,7 +6518,7 @@ type GetClusterStatusResponse struct {
 
 func (x *GetClusterStatusResponse) Reset() {
 	*x = GetClusterStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6162,7 +6530,7 @@ func (x *GetClusterStatusResponse) String() string {
 func (*GetClusterStatusResponse) ProtoMessage() {}
 
 func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6175,7 +6543,7 @@ func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *GetClusterStatusResponse) GetTopology() *v1.Topology {
@@ -6251,7 +6619,7 @@ type GetRepairStatusRequest struct {
 
 func (x *GetRepairStatusRequest) Reset() {
 	*x = GetRepairStatusRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6263,7 +6631,7 @@ func (x *GetRepairStatusRequest) String() string {
 func (*GetRepairStatusRequest) ProtoMessage() {}
 
 func (x *GetRepairStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6276,7 +6644,7 @@ func (x *GetRepairStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRepairStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetRepairStatusRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *GetRepairStatusRequest) GetVnodes() bool {
@@ -6311,7 +6679,7 @@ type GetRepairStatusResponse struct {
 
 func (x *GetRepairStatusResponse) Reset() {
 	*x = GetRepairStatusResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6323,7 +6691,7 @@ func (x *GetRepairStatusResponse) String() string {
 func (*GetRepairStatusResponse) ProtoMessage() {}
 
 func (x *GetRepairStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6336,7 +6704,7 @@ func (x *GetRepairStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRepairStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetRepairStatusResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *GetRepairStatusResponse) GetPaused() bool {
@@ -6451,7 +6819,7 @@ type VnodeRepair struct {
 
 func (x *VnodeRepair) Reset() {
 	*x = VnodeRepair{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6463,7 +6831,7 @@ func (x *VnodeRepair) String() string {
 func (*VnodeRepair) ProtoMessage() {}
 
 func (x *VnodeRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6476,7 +6844,7 @@ func (x *VnodeRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VnodeRepair.ProtoReflect.Descriptor instead.
 func (*VnodeRepair) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *VnodeRepair) GetNamespace() string {
@@ -6573,7 +6941,7 @@ type StartRepairRequest struct {
 
 func (x *StartRepairRequest) Reset() {
 	*x = StartRepairRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6585,7 +6953,7 @@ func (x *StartRepairRequest) String() string {
 func (*StartRepairRequest) ProtoMessage() {}
 
 func (x *StartRepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6598,7 +6966,7 @@ func (x *StartRepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRepairRequest.ProtoReflect.Descriptor instead.
 func (*StartRepairRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *StartRepairRequest) GetScrub() bool {
@@ -6616,7 +6984,7 @@ type StartRepairResponse struct {
 
 func (x *StartRepairResponse) Reset() {
 	*x = StartRepairResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6628,7 +6996,7 @@ func (x *StartRepairResponse) String() string {
 func (*StartRepairResponse) ProtoMessage() {}
 
 func (x *StartRepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6641,7 +7009,7 @@ func (x *StartRepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRepairResponse.ProtoReflect.Descriptor instead.
 func (*StartRepairResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 type SettleNamespaceRequest struct {
@@ -6656,7 +7024,7 @@ type SettleNamespaceRequest struct {
 
 func (x *SettleNamespaceRequest) Reset() {
 	*x = SettleNamespaceRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6668,7 +7036,7 @@ func (x *SettleNamespaceRequest) String() string {
 func (*SettleNamespaceRequest) ProtoMessage() {}
 
 func (x *SettleNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6681,7 +7049,7 @@ func (x *SettleNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*SettleNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SettleNamespaceRequest) GetNamespace() string {
@@ -6715,7 +7083,7 @@ type SettleNamespaceResponse struct {
 
 func (x *SettleNamespaceResponse) Reset() {
 	*x = SettleNamespaceResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6727,7 +7095,7 @@ func (x *SettleNamespaceResponse) String() string {
 func (*SettleNamespaceResponse) ProtoMessage() {}
 
 func (x *SettleNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6740,7 +7108,7 @@ func (x *SettleNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*SettleNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SettleNamespaceResponse) GetResumeToken() []byte {
@@ -6758,7 +7126,7 @@ type PauseRepairRequest struct {
 
 func (x *PauseRepairRequest) Reset() {
 	*x = PauseRepairRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6770,7 +7138,7 @@ func (x *PauseRepairRequest) String() string {
 func (*PauseRepairRequest) ProtoMessage() {}
 
 func (x *PauseRepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6783,7 +7151,7 @@ func (x *PauseRepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRepairRequest.ProtoReflect.Descriptor instead.
 func (*PauseRepairRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 type PauseRepairResponse struct {
@@ -6794,7 +7162,7 @@ type PauseRepairResponse struct {
 
 func (x *PauseRepairResponse) Reset() {
 	*x = PauseRepairResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6806,7 +7174,7 @@ func (x *PauseRepairResponse) String() string {
 func (*PauseRepairResponse) ProtoMessage() {}
 
 func (x *PauseRepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6819,7 +7187,7 @@ func (x *PauseRepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRepairResponse.ProtoReflect.Descriptor instead.
 func (*PauseRepairResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 type ExplainCollectionRequest struct {
@@ -6836,7 +7204,7 @@ type ExplainCollectionRequest struct {
 
 func (x *ExplainCollectionRequest) Reset() {
 	*x = ExplainCollectionRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6848,7 +7216,7 @@ func (x *ExplainCollectionRequest) String() string {
 func (*ExplainCollectionRequest) ProtoMessage() {}
 
 func (x *ExplainCollectionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6861,7 +7229,7 @@ func (x *ExplainCollectionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCollectionRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCollectionRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ExplainCollectionRequest) GetNamespace() string {
@@ -6929,7 +7297,7 @@ type ExplainCollectionResponse struct {
 
 func (x *ExplainCollectionResponse) Reset() {
 	*x = ExplainCollectionResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6941,7 +7309,7 @@ func (x *ExplainCollectionResponse) String() string {
 func (*ExplainCollectionResponse) ProtoMessage() {}
 
 func (x *ExplainCollectionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6954,7 +7322,7 @@ func (x *ExplainCollectionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCollectionResponse.ProtoReflect.Descriptor instead.
 func (*ExplainCollectionResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ExplainCollectionResponse) GetVnode() uint32 {
@@ -7015,7 +7383,7 @@ type CollectionReplica struct {
 
 func (x *CollectionReplica) Reset() {
 	*x = CollectionReplica{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7027,7 +7395,7 @@ func (x *CollectionReplica) String() string {
 func (*CollectionReplica) ProtoMessage() {}
 
 func (x *CollectionReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7040,7 +7408,7 @@ func (x *CollectionReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectionReplica.ProtoReflect.Descriptor instead.
 func (*CollectionReplica) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *CollectionReplica) GetIncarnation() uint64 {
@@ -7109,7 +7477,7 @@ type ListHintsRequest struct {
 
 func (x *ListHintsRequest) Reset() {
 	*x = ListHintsRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7121,7 +7489,7 @@ func (x *ListHintsRequest) String() string {
 func (*ListHintsRequest) ProtoMessage() {}
 
 func (x *ListHintsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7134,7 +7502,7 @@ func (x *ListHintsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHintsRequest.ProtoReflect.Descriptor instead.
 func (*ListHintsRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListHintsRequest) GetTarget() uint64 {
@@ -7163,7 +7531,7 @@ type ListHintsResponse struct {
 
 func (x *ListHintsResponse) Reset() {
 	*x = ListHintsResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7175,7 +7543,7 @@ func (x *ListHintsResponse) String() string {
 func (*ListHintsResponse) ProtoMessage() {}
 
 func (x *ListHintsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7188,7 +7556,7 @@ func (x *ListHintsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHintsResponse.ProtoReflect.Descriptor instead.
 func (*ListHintsResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ListHintsResponse) GetGroups() []*HintGroup {
@@ -7269,7 +7637,7 @@ type HintGroup struct {
 
 func (x *HintGroup) Reset() {
 	*x = HintGroup{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7281,7 +7649,7 @@ func (x *HintGroup) String() string {
 func (*HintGroup) ProtoMessage() {}
 
 func (x *HintGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7294,7 +7662,7 @@ func (x *HintGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintGroup.ProtoReflect.Descriptor instead.
 func (*HintGroup) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *HintGroup) GetTarget() uint64 {
@@ -7355,7 +7723,7 @@ type ChangeLinksRequest struct {
 
 func (x *ChangeLinksRequest) Reset() {
 	*x = ChangeLinksRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7367,7 +7735,7 @@ func (x *ChangeLinksRequest) String() string {
 func (*ChangeLinksRequest) ProtoMessage() {}
 
 func (x *ChangeLinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7380,7 +7748,7 @@ func (x *ChangeLinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeLinksRequest.ProtoReflect.Descriptor instead.
 func (*ChangeLinksRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ChangeLinksRequest) GetAdd() []*v1.Link {
@@ -7427,7 +7795,7 @@ type ChangeLinksResponse struct {
 
 func (x *ChangeLinksResponse) Reset() {
 	*x = ChangeLinksResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7439,7 +7807,7 @@ func (x *ChangeLinksResponse) String() string {
 func (*ChangeLinksResponse) ProtoMessage() {}
 
 func (x *ChangeLinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7452,7 +7820,7 @@ func (x *ChangeLinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeLinksResponse.ProtoReflect.Descriptor instead.
 func (*ChangeLinksResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ChangeLinksResponse) GetEpoch() uint64 {
@@ -7470,7 +7838,7 @@ type ListLinksRequest struct {
 
 func (x *ListLinksRequest) Reset() {
 	*x = ListLinksRequest{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7482,7 +7850,7 @@ func (x *ListLinksRequest) String() string {
 func (*ListLinksRequest) ProtoMessage() {}
 
 func (x *ListLinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7495,7 +7863,7 @@ func (x *ListLinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLinksRequest.ProtoReflect.Descriptor instead.
 func (*ListLinksRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 type ListLinksResponse struct {
@@ -7509,7 +7877,7 @@ type ListLinksResponse struct {
 
 func (x *ListLinksResponse) Reset() {
 	*x = ListLinksResponse{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7521,7 +7889,7 @@ func (x *ListLinksResponse) String() string {
 func (*ListLinksResponse) ProtoMessage() {}
 
 func (x *ListLinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7534,7 +7902,7 @@ func (x *ListLinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLinksResponse.ProtoReflect.Descriptor instead.
 func (*ListLinksResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListLinksResponse) GetLinks() []*LinkStatus {
@@ -7575,7 +7943,7 @@ type LinkStatus struct {
 
 func (x *LinkStatus) Reset() {
 	*x = LinkStatus{}
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7587,7 +7955,7 @@ func (x *LinkStatus) String() string {
 func (*LinkStatus) ProtoMessage() {}
 
 func (x *LinkStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_kvasir_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7600,7 +7968,7 @@ func (x *LinkStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkStatus.ProtoReflect.Descriptor instead.
 func (*LinkStatus) Descriptor() ([]byte, []int) {
-	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_kvasir_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *LinkStatus) GetId() uint64 {
@@ -7701,7 +8069,25 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
 	"\x04held\x18\x03 \x01(\bR\x04held\"\x12\n" +
-	"\x10HoldBackResponse\"\x0f\n" +
+	"\x10HoldBackResponse\"m\n" +
+	"\x16AddOrchestratorRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x1a\n" +
+	"\breplaces\x18\x03 \x01(\tR\breplaces\"-\n" +
+	"\x17AddOrchestratorResponse\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"N\n" +
+	"\x19RemoveOrchestratorRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x1c\n" +
+	"\x1aRemoveOrchestratorResponse\"\xa5\x01\n" +
+	"\x1bRegisterOrchestratorRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12D\n" +
+	"\forchestrator\x18\x02 \x01(\v2 .kvasir.topology.v1.OrchestratorR\forchestrator\x12!\n" +
+	"\fraft_address\x18\x03 \x01(\tR\vraftAddress\"\x1e\n" +
+	"\x1cRegisterOrchestratorResponse\"\x0f\n" +
 	"\rWhoAmIRequest\"\xbd\x01\n" +
 	"\x0eWhoAmIResponse\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
@@ -8027,7 +8413,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06target\x18\x01 \x01(\x04R\x06target\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1b\n" +
-	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xbf\x0f\n" +
+	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xb4\x10\n" +
 	"\n" +
 	"NodeStatus\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -8074,7 +8460,10 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\bexpiring\x188 \x03(\v2\x1e.kvasir.admin.v1.ExpiringLoginR\bexpiring\x12I\n" +
 	"\x10large_partitions\x189 \x03(\v2\x1e.kvasir.admin.v1.PartitionSizeR\x0flargePartitions\x121\n" +
 	"\x05links\x18: \x03(\v2\x1b.kvasir.admin.v1.LinkStatusR\x05links\x129\n" +
-	"\btroubled\x18; \x03(\v2\x1d.kvasir.admin.v1.NamespaceUseR\btroubled\"\xa8\x01\n" +
+	"\btroubled\x18; \x03(\v2\x1d.kvasir.admin.v1.NamespaceUseR\btroubled\x12\x1e\n" +
+	"\vslow_for_ms\x18< \x01(\x04R\tslowForMs\x12,\n" +
+	"\x12disk_reserve_bytes\x18= \x01(\x04R\x10diskReserveBytes\x12%\n" +
+	"\x0fdisk_low_for_ms\x18> \x01(\x04R\fdiskLowForMs\"\xa8\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSTATE_STARTING\x10\x01\x12\x11\n" +
@@ -8097,17 +8486,19 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\acluster\x18\x03 \x01(\tR\acluster\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x04 \x01(\x04R\texpiresMs\x12+\n" +
-	"\x11authority_expires\x18\x05 \x01(\bR\x10authorityExpires\"\xe8\x01\n" +
+	"\x11authority_expires\x18\x05 \x01(\bR\x10authorityExpires\"\x93\x02\n" +
 	"\n" +
 	"Limitation\x124\n" +
 	"\x04kind\x18\x01 \x01(\x0e2 .kvasir.admin.v1.Limitation.KindR\x04kind\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x8b\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb6\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15KIND_STORES_NO_VALUES\x10\x01\x12\x1e\n" +
 	"\x1aKIND_COORDINATES_NO_WRITES\x10\x02\x12\x1d\n" +
 	"\x19KIND_COORDINATES_NO_READS\x10\x03\x12\x13\n" +
-	"\x0fKIND_OVERLOADED\x10\x04\"\xa6\x01\n" +
+	"\x0fKIND_OVERLOADED\x10\x04\x12\x12\n" +
+	"\x0eKIND_SLOW_DISK\x10\x05\x12\x15\n" +
+	"\x11KIND_SLOW_NETWORK\x10\x06\"\xa6\x01\n" +
 	"\n" +
 	"VnodeRange\x12,\n" +
 	"\x12first_namespace_id\x18\x01 \x01(\rR\x10firstNamespaceId\x12\x1f\n" +
@@ -8140,7 +8531,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\bcapacity\x18\x03 \x01(\x04R\bcapacity\"L\n" +
 	"\x15GetNodeStatusResponse\x123\n" +
 	"\x06status\x18\x01 \x01(\v2\x1b.kvasir.admin.v1.NodeStatusR\x06status\"\x1e\n" +
-	"\x1cGetOrchestratorStatusRequest\"\xd0\x03\n" +
+	"\x1cGetOrchestratorStatusRequest\"\xd8\x04\n" +
 	"\x12OrchestratorStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -8157,7 +8548,12 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x14supports_conditional\x18\v \x01(\bR\x13supportsConditional\x12\x18\n" +
 	"\arefusal\x18\f \x01(\tR\arefusal\x12\x14\n" +
 	"\x05level\x18\r \x01(\rR\x05level\x12!\n" +
-	"\fheld_version\x18\x0e \x01(\rR\vheldVersion\"\\\n" +
+	"\fheld_version\x18\x0e \x01(\rR\vheldVersion\x12 \n" +
+	"\fslow_sync_ms\x18\x0f \x01(\x04R\n" +
+	"slowSyncMs\x12\x1e\n" +
+	"\vslow_for_ms\x18\x10 \x01(\x04R\tslowForMs\x12!\n" +
+	"\fraft_address\x18\x11 \x01(\tR\vraftAddress\x12!\n" +
+	"\ffounds_alone\x18\x12 \x01(\bR\vfoundsAlone\"\\\n" +
 	"\x1dGetOrchestratorStatusResponse\x12;\n" +
 	"\x06status\x18\x01 \x01(\v2#.kvasir.admin.v1.OrchestratorStatusR\x06status\"\x19\n" +
 	"\x17GetClusterStatusRequest\"\xe0\x01\n" +
@@ -8172,11 +8568,12 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06age_ms\x18\x01 \x01(\x04R\x05ageMs\x12\x17\n" +
 	"\atook_ms\x18\x02 \x01(\x04R\x06tookMs\x12\x16\n" +
 	"\x06passed\x18\x03 \x01(\bR\x06passed\x12\x12\n" +
-	"\x04what\x18\x04 \x01(\tR\x04what\"\x85\x01\n" +
+	"\x04what\x18\x04 \x01(\tR\x04what\"\x9f\x01\n" +
 	"\x14ObservedOrchestrator\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\treachable\x18\x02 \x01(\bR\treachable\x12;\n" +
-	"\x06status\x18\x03 \x01(\v2#.kvasir.admin.v1.OrchestratorStatusR\x06status\"\xf4\x03\n" +
+	"\x06status\x18\x03 \x01(\v2#.kvasir.admin.v1.OrchestratorStatusR\x06status\x12\x18\n" +
+	"\ajoining\x18\x04 \x01(\bR\ajoining\"\xf4\x03\n" +
 	"\x18GetClusterStatusResponse\x128\n" +
 	"\btopology\x18\x01 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\x123\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x1d.kvasir.admin.v1.ObservedNodeR\x05nodes\x12K\n" +
@@ -8312,7 +8709,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\twatermark\x18\t \x01(\x06R\twatermarkB\f\n" +
 	"\n" +
 	"_behind_msB\x11\n" +
-	"\x0f_peer_behind_ms2\x84\x15\n" +
+	"\x0f_peer_behind_ms2\xdd\x17\n" +
 	"\x0eControlService\x12`\n" +
 	"\fRegisterNode\x12$.kvasir.admin.v1.RegisterNodeRequest\x1a%.kvasir.admin.v1.RegisterNodeResponse\"\x03\x90\x02\x02\x12i\n" +
 	"\x0fCreateNamespace\x12'.kvasir.admin.v1.CreateNamespaceRequest\x1a(.kvasir.admin.v1.CreateNamespaceResponse\"\x03\x90\x02\x00\x12i\n" +
@@ -8341,7 +8738,10 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\vEvictCopies\x12#.kvasir.admin.v1.EvictCopiesRequest\x1a$.kvasir.admin.v1.EvictCopiesResponse\"\x03\x90\x02\x02\x12Z\n" +
 	"\n" +
 	"RaiseLevel\x12\".kvasir.admin.v1.RaiseLevelRequest\x1a#.kvasir.admin.v1.RaiseLevelResponse\"\x03\x90\x02\x02\x12T\n" +
-	"\bHoldBack\x12 .kvasir.admin.v1.HoldBackRequest\x1a!.kvasir.admin.v1.HoldBackResponse\"\x03\x90\x02\x00\x12W\n" +
+	"\bHoldBack\x12 .kvasir.admin.v1.HoldBackRequest\x1a!.kvasir.admin.v1.HoldBackResponse\"\x03\x90\x02\x00\x12i\n" +
+	"\x0fAddOrchestrator\x12'.kvasir.admin.v1.AddOrchestratorRequest\x1a(.kvasir.admin.v1.AddOrchestratorResponse\"\x03\x90\x02\x00\x12r\n" +
+	"\x12RemoveOrchestrator\x12*.kvasir.admin.v1.RemoveOrchestratorRequest\x1a+.kvasir.admin.v1.RemoveOrchestratorResponse\"\x03\x90\x02\x00\x12x\n" +
+	"\x14RegisterOrchestrator\x12,.kvasir.admin.v1.RegisterOrchestratorRequest\x1a-.kvasir.admin.v1.RegisterOrchestratorResponse\"\x03\x90\x02\x02\x12W\n" +
 	"\tGetAccess\x12!.kvasir.admin.v1.GetAccessRequest\x1a\".kvasir.admin.v1.GetAccessResponse\"\x03\x90\x02\x01\x12`\n" +
 	"\fChangeAccess\x12$.kvasir.admin.v1.ChangeAccessRequest\x1a%.kvasir.admin.v1.ChangeAccessResponse\"\x03\x90\x02\x00\x12W\n" +
 	"\tGetLogins\x12!.kvasir.admin.v1.GetLoginsRequest\x1a\".kvasir.admin.v1.GetLoginsResponse\"\x03\x90\x02\x012\xee\x03\n" +
@@ -8376,7 +8776,7 @@ func file_kvasir_admin_v1_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_admin_v1_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 107)
+var file_kvasir_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 113)
 var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(NodeStatus_State)(0),                 // 0: kvasir.admin.v1.NodeStatus.State
 	(Limitation_Kind)(0),                  // 1: kvasir.admin.v1.Limitation.Kind
@@ -8391,315 +8791,329 @@ var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(*RaiseLevelResponse)(nil),            // 10: kvasir.admin.v1.RaiseLevelResponse
 	(*HoldBackRequest)(nil),               // 11: kvasir.admin.v1.HoldBackRequest
 	(*HoldBackResponse)(nil),              // 12: kvasir.admin.v1.HoldBackResponse
-	(*WhoAmIRequest)(nil),                 // 13: kvasir.admin.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),                // 14: kvasir.admin.v1.WhoAmIResponse
-	(*NamedGrant)(nil),                    // 15: kvasir.admin.v1.NamedGrant
-	(*GetAccessRequest)(nil),              // 16: kvasir.admin.v1.GetAccessRequest
-	(*GetAccessResponse)(nil),             // 17: kvasir.admin.v1.GetAccessResponse
-	(*ChangeAccessRequest)(nil),           // 18: kvasir.admin.v1.ChangeAccessRequest
-	(*AccessEdit)(nil),                    // 19: kvasir.admin.v1.AccessEdit
-	(*AddEdit)(nil),                       // 20: kvasir.admin.v1.AddEdit
-	(*RemoveEdit)(nil),                    // 21: kvasir.admin.v1.RemoveEdit
-	(*ChangeAccessResponse)(nil),          // 22: kvasir.admin.v1.ChangeAccessResponse
-	(*RegisterNodeRequest)(nil),           // 23: kvasir.admin.v1.RegisterNodeRequest
-	(*RegisterNodeResponse)(nil),          // 24: kvasir.admin.v1.RegisterNodeResponse
-	(*NamespaceSettings)(nil),             // 25: kvasir.admin.v1.NamespaceSettings
-	(*CreateNamespaceRequest)(nil),        // 26: kvasir.admin.v1.CreateNamespaceRequest
-	(*CreateNamespaceResponse)(nil),       // 27: kvasir.admin.v1.CreateNamespaceResponse
-	(*UpdateNamespaceRequest)(nil),        // 28: kvasir.admin.v1.UpdateNamespaceRequest
-	(*UpdateNamespaceResponse)(nil),       // 29: kvasir.admin.v1.UpdateNamespaceResponse
-	(*DropNamespaceRequest)(nil),          // 30: kvasir.admin.v1.DropNamespaceRequest
-	(*DropNamespaceResponse)(nil),         // 31: kvasir.admin.v1.DropNamespaceResponse
-	(*RenameNamespaceRequest)(nil),        // 32: kvasir.admin.v1.RenameNamespaceRequest
-	(*RenameNamespaceResponse)(nil),       // 33: kvasir.admin.v1.RenameNamespaceResponse
-	(*UpdateSettingsRequest)(nil),         // 34: kvasir.admin.v1.UpdateSettingsRequest
-	(*UpdateSettingsResponse)(nil),        // 35: kvasir.admin.v1.UpdateSettingsResponse
-	(*ListSettingsRequest)(nil),           // 36: kvasir.admin.v1.ListSettingsRequest
-	(*ListSettingsResponse)(nil),          // 37: kvasir.admin.v1.ListSettingsResponse
-	(*GetCapacityRequest)(nil),            // 38: kvasir.admin.v1.GetCapacityRequest
-	(*GetCapacityResponse)(nil),           // 39: kvasir.admin.v1.GetCapacityResponse
-	(*LoadHistory)(nil),                   // 40: kvasir.admin.v1.LoadHistory
-	(*LoadSample)(nil),                    // 41: kvasir.admin.v1.LoadSample
-	(*CapacityNode)(nil),                  // 42: kvasir.admin.v1.CapacityNode
-	(*CapacitySignal)(nil),                // 43: kvasir.admin.v1.CapacitySignal
-	(*ListProvisionsRequest)(nil),         // 44: kvasir.admin.v1.ListProvisionsRequest
-	(*ListProvisionsResponse)(nil),        // 45: kvasir.admin.v1.ListProvisionsResponse
-	(*AcceptLossRequest)(nil),             // 46: kvasir.admin.v1.AcceptLossRequest
-	(*AcceptLossResponse)(nil),            // 47: kvasir.admin.v1.AcceptLossResponse
-	(*ListChangesRequest)(nil),            // 48: kvasir.admin.v1.ListChangesRequest
-	(*ListChangesResponse)(nil),           // 49: kvasir.admin.v1.ListChangesResponse
-	(*StartOperationRequest)(nil),         // 50: kvasir.admin.v1.StartOperationRequest
-	(*StartOperationResponse)(nil),        // 51: kvasir.admin.v1.StartOperationResponse
-	(*SteerOperationRequest)(nil),         // 52: kvasir.admin.v1.SteerOperationRequest
-	(*SteerOperationResponse)(nil),        // 53: kvasir.admin.v1.SteerOperationResponse
-	(*ListOperationsRequest)(nil),         // 54: kvasir.admin.v1.ListOperationsRequest
-	(*ListOperationsResponse)(nil),        // 55: kvasir.admin.v1.ListOperationsResponse
-	(*ReportOperationRequest)(nil),        // 56: kvasir.admin.v1.ReportOperationRequest
-	(*ReportOperationResponse)(nil),       // 57: kvasir.admin.v1.ReportOperationResponse
-	(*ObservedOperation)(nil),             // 58: kvasir.admin.v1.ObservedOperation
-	(*MoveProgress)(nil),                  // 59: kvasir.admin.v1.MoveProgress
-	(*GetHotKeysRequest)(nil),             // 60: kvasir.admin.v1.GetHotKeysRequest
-	(*GetHotKeysResponse)(nil),            // 61: kvasir.admin.v1.GetHotKeysResponse
-	(*PartitionSize)(nil),                 // 62: kvasir.admin.v1.PartitionSize
-	(*HotKey)(nil),                        // 63: kvasir.admin.v1.HotKey
-	(*GetNodeUseRequest)(nil),             // 64: kvasir.admin.v1.GetNodeUseRequest
-	(*GetNodeUseResponse)(nil),            // 65: kvasir.admin.v1.GetNodeUseResponse
-	(*VnodeLoad)(nil),                     // 66: kvasir.admin.v1.VnodeLoad
-	(*VnodeUse)(nil),                      // 67: kvasir.admin.v1.VnodeUse
-	(*GetNodeStatusRequest)(nil),          // 68: kvasir.admin.v1.GetNodeStatusRequest
-	(*OperationStats)(nil),                // 69: kvasir.admin.v1.OperationStats
-	(*HintBacklog)(nil),                   // 70: kvasir.admin.v1.HintBacklog
-	(*NodeStatus)(nil),                    // 71: kvasir.admin.v1.NodeStatus
-	(*ExpiringLogin)(nil),                 // 72: kvasir.admin.v1.ExpiringLogin
-	(*AccessStatus)(nil),                  // 73: kvasir.admin.v1.AccessStatus
-	(*Limitation)(nil),                    // 74: kvasir.admin.v1.Limitation
-	(*VnodeRange)(nil),                    // 75: kvasir.admin.v1.VnodeRange
-	(*CopyProgress)(nil),                  // 76: kvasir.admin.v1.CopyProgress
-	(*Filling)(nil),                       // 77: kvasir.admin.v1.Filling
-	(*QueueDepth)(nil),                    // 78: kvasir.admin.v1.QueueDepth
-	(*GetNodeStatusResponse)(nil),         // 79: kvasir.admin.v1.GetNodeStatusResponse
-	(*GetOrchestratorStatusRequest)(nil),  // 80: kvasir.admin.v1.GetOrchestratorStatusRequest
-	(*OrchestratorStatus)(nil),            // 81: kvasir.admin.v1.OrchestratorStatus
-	(*GetOrchestratorStatusResponse)(nil), // 82: kvasir.admin.v1.GetOrchestratorStatusResponse
-	(*GetClusterStatusRequest)(nil),       // 83: kvasir.admin.v1.GetClusterStatusRequest
-	(*ObservedNode)(nil),                  // 84: kvasir.admin.v1.ObservedNode
-	(*HealthCheck)(nil),                   // 85: kvasir.admin.v1.HealthCheck
-	(*ObservedOrchestrator)(nil),          // 86: kvasir.admin.v1.ObservedOrchestrator
-	(*GetClusterStatusResponse)(nil),      // 87: kvasir.admin.v1.GetClusterStatusResponse
-	(*GetRepairStatusRequest)(nil),        // 88: kvasir.admin.v1.GetRepairStatusRequest
-	(*GetRepairStatusResponse)(nil),       // 89: kvasir.admin.v1.GetRepairStatusResponse
-	(*VnodeRepair)(nil),                   // 90: kvasir.admin.v1.VnodeRepair
-	(*StartRepairRequest)(nil),            // 91: kvasir.admin.v1.StartRepairRequest
-	(*StartRepairResponse)(nil),           // 92: kvasir.admin.v1.StartRepairResponse
-	(*SettleNamespaceRequest)(nil),        // 93: kvasir.admin.v1.SettleNamespaceRequest
-	(*SettleNamespaceResponse)(nil),       // 94: kvasir.admin.v1.SettleNamespaceResponse
-	(*PauseRepairRequest)(nil),            // 95: kvasir.admin.v1.PauseRepairRequest
-	(*PauseRepairResponse)(nil),           // 96: kvasir.admin.v1.PauseRepairResponse
-	(*ExplainCollectionRequest)(nil),      // 97: kvasir.admin.v1.ExplainCollectionRequest
-	(*ExplainCollectionResponse)(nil),     // 98: kvasir.admin.v1.ExplainCollectionResponse
-	(*CollectionReplica)(nil),             // 99: kvasir.admin.v1.CollectionReplica
-	(*ListHintsRequest)(nil),              // 100: kvasir.admin.v1.ListHintsRequest
-	(*ListHintsResponse)(nil),             // 101: kvasir.admin.v1.ListHintsResponse
-	(*HintGroup)(nil),                     // 102: kvasir.admin.v1.HintGroup
-	(*ChangeLinksRequest)(nil),            // 103: kvasir.admin.v1.ChangeLinksRequest
-	(*ChangeLinksResponse)(nil),           // 104: kvasir.admin.v1.ChangeLinksResponse
-	(*ListLinksRequest)(nil),              // 105: kvasir.admin.v1.ListLinksRequest
-	(*ListLinksResponse)(nil),             // 106: kvasir.admin.v1.ListLinksResponse
-	(*LinkStatus)(nil),                    // 107: kvasir.admin.v1.LinkStatus
-	nil,                                   // 108: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	nil,                                   // 109: kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
-	(*v1.User)(nil),                       // 110: kvasir.topology.v1.User
-	(v1.AccessMode)(0),                    // 111: kvasir.topology.v1.AccessMode
-	(v1.Right)(0),                         // 112: kvasir.topology.v1.Right
-	(*v1.Access)(nil),                     // 113: kvasir.topology.v1.Access
-	(*v1.AccessVersion)(nil),              // 114: kvasir.topology.v1.AccessVersion
-	(*v1.Token)(nil),                      // 115: kvasir.topology.v1.Token
-	(*v1.RevokedCertificate)(nil),         // 116: kvasir.topology.v1.RevokedCertificate
-	(v1.Role)(0),                          // 117: kvasir.topology.v1.Role
-	(*Position)(nil),                      // 118: kvasir.admin.v1.Position
-	(*v1.Topology)(nil),                   // 119: kvasir.topology.v1.Topology
-	(v1.ReadRepairMode)(0),                // 120: kvasir.topology.v1.ReadRepairMode
-	(v1.ReportingPolicy)(0),               // 121: kvasir.topology.v1.ReportingPolicy
-	(v1.AuditMode)(0),                     // 122: kvasir.topology.v1.AuditMode
-	(*v1.Namespace)(nil),                  // 123: kvasir.topology.v1.Namespace
-	(*v1.Operation)(nil),                  // 124: kvasir.topology.v1.Operation
-	(*v1.SettingsVersion)(nil),            // 125: kvasir.topology.v1.SettingsVersion
-	(*v1.Settings)(nil),                   // 126: kvasir.topology.v1.Settings
-	(*v1.Provision)(nil),                  // 127: kvasir.topology.v1.Provision
-	(*v1.Loss)(nil),                       // 128: kvasir.topology.v1.Loss
-	(*v1.Change)(nil),                     // 129: kvasir.topology.v1.Change
-	(v1.Operation_State)(0),               // 130: kvasir.topology.v1.Operation.State
-	(*BackupStatus)(nil),                  // 131: kvasir.admin.v1.BackupStatus
-	(*v1.Move)(nil),                       // 132: kvasir.topology.v1.Move
-	(v1.Phase)(0),                         // 133: kvasir.topology.v1.Phase
-	(*NamespaceUse)(nil),                  // 134: kvasir.admin.v1.NamespaceUse
-	(*v1.NodeHealth)(nil),                 // 135: kvasir.topology.v1.NodeHealth
-	(*v1.Condition)(nil),                  // 136: kvasir.topology.v1.Condition
-	(*v1.FoundHealth)(nil),                // 137: kvasir.topology.v1.FoundHealth
-	(*v1.Link)(nil),                       // 138: kvasir.topology.v1.Link
-	(*ConvertNamespaceRequest)(nil),       // 139: kvasir.admin.v1.ConvertNamespaceRequest
-	(*ChangeStandbyRequest)(nil),          // 140: kvasir.admin.v1.ChangeStandbyRequest
-	(*GetStandbyRequest)(nil),             // 141: kvasir.admin.v1.GetStandbyRequest
-	(*ConvertNamespaceResponse)(nil),      // 142: kvasir.admin.v1.ConvertNamespaceResponse
-	(*ChangeStandbyResponse)(nil),         // 143: kvasir.admin.v1.ChangeStandbyResponse
-	(*GetStandbyResponse)(nil),            // 144: kvasir.admin.v1.GetStandbyResponse
+	(*AddOrchestratorRequest)(nil),        // 13: kvasir.admin.v1.AddOrchestratorRequest
+	(*AddOrchestratorResponse)(nil),       // 14: kvasir.admin.v1.AddOrchestratorResponse
+	(*RemoveOrchestratorRequest)(nil),     // 15: kvasir.admin.v1.RemoveOrchestratorRequest
+	(*RemoveOrchestratorResponse)(nil),    // 16: kvasir.admin.v1.RemoveOrchestratorResponse
+	(*RegisterOrchestratorRequest)(nil),   // 17: kvasir.admin.v1.RegisterOrchestratorRequest
+	(*RegisterOrchestratorResponse)(nil),  // 18: kvasir.admin.v1.RegisterOrchestratorResponse
+	(*WhoAmIRequest)(nil),                 // 19: kvasir.admin.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                // 20: kvasir.admin.v1.WhoAmIResponse
+	(*NamedGrant)(nil),                    // 21: kvasir.admin.v1.NamedGrant
+	(*GetAccessRequest)(nil),              // 22: kvasir.admin.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),             // 23: kvasir.admin.v1.GetAccessResponse
+	(*ChangeAccessRequest)(nil),           // 24: kvasir.admin.v1.ChangeAccessRequest
+	(*AccessEdit)(nil),                    // 25: kvasir.admin.v1.AccessEdit
+	(*AddEdit)(nil),                       // 26: kvasir.admin.v1.AddEdit
+	(*RemoveEdit)(nil),                    // 27: kvasir.admin.v1.RemoveEdit
+	(*ChangeAccessResponse)(nil),          // 28: kvasir.admin.v1.ChangeAccessResponse
+	(*RegisterNodeRequest)(nil),           // 29: kvasir.admin.v1.RegisterNodeRequest
+	(*RegisterNodeResponse)(nil),          // 30: kvasir.admin.v1.RegisterNodeResponse
+	(*NamespaceSettings)(nil),             // 31: kvasir.admin.v1.NamespaceSettings
+	(*CreateNamespaceRequest)(nil),        // 32: kvasir.admin.v1.CreateNamespaceRequest
+	(*CreateNamespaceResponse)(nil),       // 33: kvasir.admin.v1.CreateNamespaceResponse
+	(*UpdateNamespaceRequest)(nil),        // 34: kvasir.admin.v1.UpdateNamespaceRequest
+	(*UpdateNamespaceResponse)(nil),       // 35: kvasir.admin.v1.UpdateNamespaceResponse
+	(*DropNamespaceRequest)(nil),          // 36: kvasir.admin.v1.DropNamespaceRequest
+	(*DropNamespaceResponse)(nil),         // 37: kvasir.admin.v1.DropNamespaceResponse
+	(*RenameNamespaceRequest)(nil),        // 38: kvasir.admin.v1.RenameNamespaceRequest
+	(*RenameNamespaceResponse)(nil),       // 39: kvasir.admin.v1.RenameNamespaceResponse
+	(*UpdateSettingsRequest)(nil),         // 40: kvasir.admin.v1.UpdateSettingsRequest
+	(*UpdateSettingsResponse)(nil),        // 41: kvasir.admin.v1.UpdateSettingsResponse
+	(*ListSettingsRequest)(nil),           // 42: kvasir.admin.v1.ListSettingsRequest
+	(*ListSettingsResponse)(nil),          // 43: kvasir.admin.v1.ListSettingsResponse
+	(*GetCapacityRequest)(nil),            // 44: kvasir.admin.v1.GetCapacityRequest
+	(*GetCapacityResponse)(nil),           // 45: kvasir.admin.v1.GetCapacityResponse
+	(*LoadHistory)(nil),                   // 46: kvasir.admin.v1.LoadHistory
+	(*LoadSample)(nil),                    // 47: kvasir.admin.v1.LoadSample
+	(*CapacityNode)(nil),                  // 48: kvasir.admin.v1.CapacityNode
+	(*CapacitySignal)(nil),                // 49: kvasir.admin.v1.CapacitySignal
+	(*ListProvisionsRequest)(nil),         // 50: kvasir.admin.v1.ListProvisionsRequest
+	(*ListProvisionsResponse)(nil),        // 51: kvasir.admin.v1.ListProvisionsResponse
+	(*AcceptLossRequest)(nil),             // 52: kvasir.admin.v1.AcceptLossRequest
+	(*AcceptLossResponse)(nil),            // 53: kvasir.admin.v1.AcceptLossResponse
+	(*ListChangesRequest)(nil),            // 54: kvasir.admin.v1.ListChangesRequest
+	(*ListChangesResponse)(nil),           // 55: kvasir.admin.v1.ListChangesResponse
+	(*StartOperationRequest)(nil),         // 56: kvasir.admin.v1.StartOperationRequest
+	(*StartOperationResponse)(nil),        // 57: kvasir.admin.v1.StartOperationResponse
+	(*SteerOperationRequest)(nil),         // 58: kvasir.admin.v1.SteerOperationRequest
+	(*SteerOperationResponse)(nil),        // 59: kvasir.admin.v1.SteerOperationResponse
+	(*ListOperationsRequest)(nil),         // 60: kvasir.admin.v1.ListOperationsRequest
+	(*ListOperationsResponse)(nil),        // 61: kvasir.admin.v1.ListOperationsResponse
+	(*ReportOperationRequest)(nil),        // 62: kvasir.admin.v1.ReportOperationRequest
+	(*ReportOperationResponse)(nil),       // 63: kvasir.admin.v1.ReportOperationResponse
+	(*ObservedOperation)(nil),             // 64: kvasir.admin.v1.ObservedOperation
+	(*MoveProgress)(nil),                  // 65: kvasir.admin.v1.MoveProgress
+	(*GetHotKeysRequest)(nil),             // 66: kvasir.admin.v1.GetHotKeysRequest
+	(*GetHotKeysResponse)(nil),            // 67: kvasir.admin.v1.GetHotKeysResponse
+	(*PartitionSize)(nil),                 // 68: kvasir.admin.v1.PartitionSize
+	(*HotKey)(nil),                        // 69: kvasir.admin.v1.HotKey
+	(*GetNodeUseRequest)(nil),             // 70: kvasir.admin.v1.GetNodeUseRequest
+	(*GetNodeUseResponse)(nil),            // 71: kvasir.admin.v1.GetNodeUseResponse
+	(*VnodeLoad)(nil),                     // 72: kvasir.admin.v1.VnodeLoad
+	(*VnodeUse)(nil),                      // 73: kvasir.admin.v1.VnodeUse
+	(*GetNodeStatusRequest)(nil),          // 74: kvasir.admin.v1.GetNodeStatusRequest
+	(*OperationStats)(nil),                // 75: kvasir.admin.v1.OperationStats
+	(*HintBacklog)(nil),                   // 76: kvasir.admin.v1.HintBacklog
+	(*NodeStatus)(nil),                    // 77: kvasir.admin.v1.NodeStatus
+	(*ExpiringLogin)(nil),                 // 78: kvasir.admin.v1.ExpiringLogin
+	(*AccessStatus)(nil),                  // 79: kvasir.admin.v1.AccessStatus
+	(*Limitation)(nil),                    // 80: kvasir.admin.v1.Limitation
+	(*VnodeRange)(nil),                    // 81: kvasir.admin.v1.VnodeRange
+	(*CopyProgress)(nil),                  // 82: kvasir.admin.v1.CopyProgress
+	(*Filling)(nil),                       // 83: kvasir.admin.v1.Filling
+	(*QueueDepth)(nil),                    // 84: kvasir.admin.v1.QueueDepth
+	(*GetNodeStatusResponse)(nil),         // 85: kvasir.admin.v1.GetNodeStatusResponse
+	(*GetOrchestratorStatusRequest)(nil),  // 86: kvasir.admin.v1.GetOrchestratorStatusRequest
+	(*OrchestratorStatus)(nil),            // 87: kvasir.admin.v1.OrchestratorStatus
+	(*GetOrchestratorStatusResponse)(nil), // 88: kvasir.admin.v1.GetOrchestratorStatusResponse
+	(*GetClusterStatusRequest)(nil),       // 89: kvasir.admin.v1.GetClusterStatusRequest
+	(*ObservedNode)(nil),                  // 90: kvasir.admin.v1.ObservedNode
+	(*HealthCheck)(nil),                   // 91: kvasir.admin.v1.HealthCheck
+	(*ObservedOrchestrator)(nil),          // 92: kvasir.admin.v1.ObservedOrchestrator
+	(*GetClusterStatusResponse)(nil),      // 93: kvasir.admin.v1.GetClusterStatusResponse
+	(*GetRepairStatusRequest)(nil),        // 94: kvasir.admin.v1.GetRepairStatusRequest
+	(*GetRepairStatusResponse)(nil),       // 95: kvasir.admin.v1.GetRepairStatusResponse
+	(*VnodeRepair)(nil),                   // 96: kvasir.admin.v1.VnodeRepair
+	(*StartRepairRequest)(nil),            // 97: kvasir.admin.v1.StartRepairRequest
+	(*StartRepairResponse)(nil),           // 98: kvasir.admin.v1.StartRepairResponse
+	(*SettleNamespaceRequest)(nil),        // 99: kvasir.admin.v1.SettleNamespaceRequest
+	(*SettleNamespaceResponse)(nil),       // 100: kvasir.admin.v1.SettleNamespaceResponse
+	(*PauseRepairRequest)(nil),            // 101: kvasir.admin.v1.PauseRepairRequest
+	(*PauseRepairResponse)(nil),           // 102: kvasir.admin.v1.PauseRepairResponse
+	(*ExplainCollectionRequest)(nil),      // 103: kvasir.admin.v1.ExplainCollectionRequest
+	(*ExplainCollectionResponse)(nil),     // 104: kvasir.admin.v1.ExplainCollectionResponse
+	(*CollectionReplica)(nil),             // 105: kvasir.admin.v1.CollectionReplica
+	(*ListHintsRequest)(nil),              // 106: kvasir.admin.v1.ListHintsRequest
+	(*ListHintsResponse)(nil),             // 107: kvasir.admin.v1.ListHintsResponse
+	(*HintGroup)(nil),                     // 108: kvasir.admin.v1.HintGroup
+	(*ChangeLinksRequest)(nil),            // 109: kvasir.admin.v1.ChangeLinksRequest
+	(*ChangeLinksResponse)(nil),           // 110: kvasir.admin.v1.ChangeLinksResponse
+	(*ListLinksRequest)(nil),              // 111: kvasir.admin.v1.ListLinksRequest
+	(*ListLinksResponse)(nil),             // 112: kvasir.admin.v1.ListLinksResponse
+	(*LinkStatus)(nil),                    // 113: kvasir.admin.v1.LinkStatus
+	nil,                                   // 114: kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	nil,                                   // 115: kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	(*v1.User)(nil),                       // 116: kvasir.topology.v1.User
+	(*v1.Orchestrator)(nil),               // 117: kvasir.topology.v1.Orchestrator
+	(v1.AccessMode)(0),                    // 118: kvasir.topology.v1.AccessMode
+	(v1.Right)(0),                         // 119: kvasir.topology.v1.Right
+	(*v1.Access)(nil),                     // 120: kvasir.topology.v1.Access
+	(*v1.AccessVersion)(nil),              // 121: kvasir.topology.v1.AccessVersion
+	(*v1.Token)(nil),                      // 122: kvasir.topology.v1.Token
+	(*v1.RevokedCertificate)(nil),         // 123: kvasir.topology.v1.RevokedCertificate
+	(v1.Role)(0),                          // 124: kvasir.topology.v1.Role
+	(*Position)(nil),                      // 125: kvasir.admin.v1.Position
+	(*v1.Topology)(nil),                   // 126: kvasir.topology.v1.Topology
+	(v1.ReadRepairMode)(0),                // 127: kvasir.topology.v1.ReadRepairMode
+	(v1.ReportingPolicy)(0),               // 128: kvasir.topology.v1.ReportingPolicy
+	(v1.AuditMode)(0),                     // 129: kvasir.topology.v1.AuditMode
+	(*v1.Namespace)(nil),                  // 130: kvasir.topology.v1.Namespace
+	(*v1.Operation)(nil),                  // 131: kvasir.topology.v1.Operation
+	(*v1.SettingsVersion)(nil),            // 132: kvasir.topology.v1.SettingsVersion
+	(*v1.Settings)(nil),                   // 133: kvasir.topology.v1.Settings
+	(*v1.Provision)(nil),                  // 134: kvasir.topology.v1.Provision
+	(*v1.Loss)(nil),                       // 135: kvasir.topology.v1.Loss
+	(*v1.Change)(nil),                     // 136: kvasir.topology.v1.Change
+	(v1.Operation_State)(0),               // 137: kvasir.topology.v1.Operation.State
+	(*BackupStatus)(nil),                  // 138: kvasir.admin.v1.BackupStatus
+	(*v1.Move)(nil),                       // 139: kvasir.topology.v1.Move
+	(v1.Phase)(0),                         // 140: kvasir.topology.v1.Phase
+	(*NamespaceUse)(nil),                  // 141: kvasir.admin.v1.NamespaceUse
+	(*v1.NodeHealth)(nil),                 // 142: kvasir.topology.v1.NodeHealth
+	(*v1.Condition)(nil),                  // 143: kvasir.topology.v1.Condition
+	(*v1.FoundHealth)(nil),                // 144: kvasir.topology.v1.FoundHealth
+	(*v1.Link)(nil),                       // 145: kvasir.topology.v1.Link
+	(*ConvertNamespaceRequest)(nil),       // 146: kvasir.admin.v1.ConvertNamespaceRequest
+	(*ChangeStandbyRequest)(nil),          // 147: kvasir.admin.v1.ChangeStandbyRequest
+	(*GetStandbyRequest)(nil),             // 148: kvasir.admin.v1.GetStandbyRequest
+	(*ConvertNamespaceResponse)(nil),      // 149: kvasir.admin.v1.ConvertNamespaceResponse
+	(*ChangeStandbyResponse)(nil),         // 150: kvasir.admin.v1.ChangeStandbyResponse
+	(*GetStandbyResponse)(nil),            // 151: kvasir.admin.v1.GetStandbyResponse
 }
 var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
-	110, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
-	111, // 1: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
-	15,  // 2: kvasir.admin.v1.WhoAmIResponse.grants:type_name -> kvasir.admin.v1.NamedGrant
-	112, // 3: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
-	113, // 4: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
-	114, // 5: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
-	19,  // 6: kvasir.admin.v1.ChangeAccessRequest.edits:type_name -> kvasir.admin.v1.AccessEdit
-	20,  // 7: kvasir.admin.v1.AccessEdit.add:type_name -> kvasir.admin.v1.AddEdit
-	21,  // 8: kvasir.admin.v1.AccessEdit.remove:type_name -> kvasir.admin.v1.RemoveEdit
-	15,  // 9: kvasir.admin.v1.AccessEdit.grant:type_name -> kvasir.admin.v1.NamedGrant
-	15,  // 10: kvasir.admin.v1.AccessEdit.revoke:type_name -> kvasir.admin.v1.NamedGrant
-	115, // 11: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
-	116, // 12: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
-	117, // 13: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
-	73,  // 14: kvasir.admin.v1.RegisterNodeRequest.access:type_name -> kvasir.admin.v1.AccessStatus
-	118, // 15: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
-	119, // 16: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
-	120, // 17: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
-	121, // 18: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
-	122, // 19: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
-	25,  // 20: kvasir.admin.v1.CreateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	123, // 21: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
-	25,  // 22: kvasir.admin.v1.UpdateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
-	123, // 23: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
-	124, // 24: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
-	108, // 25: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
-	125, // 26: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
-	125, // 27: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
-	125, // 28: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
-	126, // 29: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
-	42,  // 30: kvasir.admin.v1.GetCapacityResponse.nodes:type_name -> kvasir.admin.v1.CapacityNode
-	127, // 31: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
-	43,  // 32: kvasir.admin.v1.GetCapacityResponse.signals:type_name -> kvasir.admin.v1.CapacitySignal
-	40,  // 33: kvasir.admin.v1.GetCapacityResponse.load_history:type_name -> kvasir.admin.v1.LoadHistory
-	41,  // 34: kvasir.admin.v1.LoadHistory.samples:type_name -> kvasir.admin.v1.LoadSample
-	127, // 35: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
-	128, // 36: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
-	129, // 37: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
-	124, // 38: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
-	124, // 39: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
-	130, // 40: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
-	124, // 41: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
-	58,  // 42: kvasir.admin.v1.ListOperationsResponse.operations:type_name -> kvasir.admin.v1.ObservedOperation
-	131, // 43: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
-	58,  // 44: kvasir.admin.v1.ListOperationsResponse.backups:type_name -> kvasir.admin.v1.ObservedOperation
-	58,  // 45: kvasir.admin.v1.ReportOperationRequest.operation:type_name -> kvasir.admin.v1.ObservedOperation
-	130, // 46: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
-	124, // 47: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
-	59,  // 48: kvasir.admin.v1.ObservedOperation.moving:type_name -> kvasir.admin.v1.MoveProgress
-	132, // 49: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
-	133, // 50: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
-	63,  // 51: kvasir.admin.v1.GetHotKeysResponse.keys:type_name -> kvasir.admin.v1.HotKey
-	63,  // 52: kvasir.admin.v1.GetHotKeysResponse.partitions:type_name -> kvasir.admin.v1.HotKey
-	62,  // 53: kvasir.admin.v1.GetHotKeysResponse.largest:type_name -> kvasir.admin.v1.PartitionSize
-	67,  // 54: kvasir.admin.v1.GetNodeUseResponse.vnodes:type_name -> kvasir.admin.v1.VnodeUse
-	66,  // 55: kvasir.admin.v1.GetNodeUseResponse.loads:type_name -> kvasir.admin.v1.VnodeLoad
-	0,   // 56: kvasir.admin.v1.NodeStatus.state:type_name -> kvasir.admin.v1.NodeStatus.State
-	69,  // 57: kvasir.admin.v1.NodeStatus.get:type_name -> kvasir.admin.v1.OperationStats
-	69,  // 58: kvasir.admin.v1.NodeStatus.put:type_name -> kvasir.admin.v1.OperationStats
-	69,  // 59: kvasir.admin.v1.NodeStatus.scan:type_name -> kvasir.admin.v1.OperationStats
-	70,  // 60: kvasir.admin.v1.NodeStatus.hints:type_name -> kvasir.admin.v1.HintBacklog
-	78,  // 61: kvasir.admin.v1.NodeStatus.queues:type_name -> kvasir.admin.v1.QueueDepth
-	77,  // 62: kvasir.admin.v1.NodeStatus.fillings:type_name -> kvasir.admin.v1.Filling
-	76,  // 63: kvasir.admin.v1.NodeStatus.copies:type_name -> kvasir.admin.v1.CopyProgress
-	74,  // 64: kvasir.admin.v1.NodeStatus.limitations:type_name -> kvasir.admin.v1.Limitation
-	75,  // 65: kvasir.admin.v1.NodeStatus.quarantines:type_name -> kvasir.admin.v1.VnodeRange
-	73,  // 66: kvasir.admin.v1.NodeStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	72,  // 67: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
-	62,  // 68: kvasir.admin.v1.NodeStatus.large_partitions:type_name -> kvasir.admin.v1.PartitionSize
-	107, // 69: kvasir.admin.v1.NodeStatus.links:type_name -> kvasir.admin.v1.LinkStatus
-	134, // 70: kvasir.admin.v1.NodeStatus.troubled:type_name -> kvasir.admin.v1.NamespaceUse
-	1,   // 71: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
-	71,  // 72: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
-	73,  // 73: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	81,  // 74: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	135, // 75: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
-	71,  // 76: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
-	85,  // 77: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
-	81,  // 78: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	119, // 79: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
-	84,  // 80: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
-	86,  // 81: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
-	136, // 82: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
-	137, // 83: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
-	128, // 84: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
-	90,  // 85: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
-	2,   // 86: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
-	99,  // 87: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
-	102, // 88: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
-	138, // 89: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
-	109, // 90: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
-	107, // 91: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
-	23,  // 92: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
-	26,  // 93: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
-	28,  // 94: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
-	30,  // 95: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	139, // 96: kvasir.admin.v1.ControlService.ConvertNamespace:input_type -> kvasir.admin.v1.ConvertNamespaceRequest
-	140, // 97: kvasir.admin.v1.ControlService.ChangeStandby:input_type -> kvasir.admin.v1.ChangeStandbyRequest
-	141, // 98: kvasir.admin.v1.ControlService.GetStandby:input_type -> kvasir.admin.v1.GetStandbyRequest
-	103, // 99: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
-	32,  // 100: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
-	48,  // 101: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
-	83,  // 102: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
-	50,  // 103: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
-	52,  // 104: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
-	54,  // 105: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
-	56,  // 106: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
-	34,  // 107: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
-	36,  // 108: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
-	38,  // 109: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
-	44,  // 110: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
-	46,  // 111: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
-	5,   // 112: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
-	7,   // 113: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
-	9,   // 114: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
-	11,  // 115: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
-	16,  // 116: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
-	18,  // 117: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
-	3,   // 118: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
-	68,  // 119: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
-	80,  // 120: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
-	64,  // 121: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
-	60,  // 122: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	105, // 123: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
-	88,  // 124: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
-	91,  // 125: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	95,  // 126: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	97,  // 127: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	100, // 128: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	93,  // 129: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
-	13,  // 130: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	24,  // 131: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	27,  // 132: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	29,  // 133: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	31,  // 134: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	142, // 135: kvasir.admin.v1.ControlService.ConvertNamespace:output_type -> kvasir.admin.v1.ConvertNamespaceResponse
-	143, // 136: kvasir.admin.v1.ControlService.ChangeStandby:output_type -> kvasir.admin.v1.ChangeStandbyResponse
-	144, // 137: kvasir.admin.v1.ControlService.GetStandby:output_type -> kvasir.admin.v1.GetStandbyResponse
-	104, // 138: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
-	33,  // 139: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	49,  // 140: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	87,  // 141: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	51,  // 142: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	53,  // 143: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	55,  // 144: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	57,  // 145: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	35,  // 146: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	37,  // 147: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	39,  // 148: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	45,  // 149: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	47,  // 150: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 151: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 152: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 153: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 154: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	17,  // 155: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	22,  // 156: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 157: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	79,  // 158: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	82,  // 159: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	65,  // 160: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	61,  // 161: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	106, // 162: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
-	89,  // 163: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	92,  // 164: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	96,  // 165: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	98,  // 166: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	101, // 167: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	94,  // 168: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
-	14,  // 169: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	131, // [131:170] is the sub-list for method output_type
-	92,  // [92:131] is the sub-list for method input_type
-	92,  // [92:92] is the sub-list for extension type_name
-	92,  // [92:92] is the sub-list for extension extendee
-	0,   // [0:92] is the sub-list for field type_name
+	116, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
+	117, // 1: kvasir.admin.v1.RegisterOrchestratorRequest.orchestrator:type_name -> kvasir.topology.v1.Orchestrator
+	118, // 2: kvasir.admin.v1.WhoAmIResponse.mode:type_name -> kvasir.topology.v1.AccessMode
+	21,  // 3: kvasir.admin.v1.WhoAmIResponse.grants:type_name -> kvasir.admin.v1.NamedGrant
+	119, // 4: kvasir.admin.v1.NamedGrant.rights:type_name -> kvasir.topology.v1.Right
+	120, // 5: kvasir.admin.v1.GetAccessResponse.access:type_name -> kvasir.topology.v1.Access
+	121, // 6: kvasir.admin.v1.GetAccessResponse.versions:type_name -> kvasir.topology.v1.AccessVersion
+	25,  // 7: kvasir.admin.v1.ChangeAccessRequest.edits:type_name -> kvasir.admin.v1.AccessEdit
+	26,  // 8: kvasir.admin.v1.AccessEdit.add:type_name -> kvasir.admin.v1.AddEdit
+	27,  // 9: kvasir.admin.v1.AccessEdit.remove:type_name -> kvasir.admin.v1.RemoveEdit
+	21,  // 10: kvasir.admin.v1.AccessEdit.grant:type_name -> kvasir.admin.v1.NamedGrant
+	21,  // 11: kvasir.admin.v1.AccessEdit.revoke:type_name -> kvasir.admin.v1.NamedGrant
+	122, // 12: kvasir.admin.v1.AccessEdit.add_token:type_name -> kvasir.topology.v1.Token
+	123, // 13: kvasir.admin.v1.AccessEdit.revoke_certificate:type_name -> kvasir.topology.v1.RevokedCertificate
+	124, // 14: kvasir.admin.v1.RegisterNodeRequest.role:type_name -> kvasir.topology.v1.Role
+	79,  // 15: kvasir.admin.v1.RegisterNodeRequest.access:type_name -> kvasir.admin.v1.AccessStatus
+	125, // 16: kvasir.admin.v1.RegisterNodeRequest.found:type_name -> kvasir.admin.v1.Position
+	126, // 17: kvasir.admin.v1.RegisterNodeResponse.topology:type_name -> kvasir.topology.v1.Topology
+	127, // 18: kvasir.admin.v1.NamespaceSettings.read_repair:type_name -> kvasir.topology.v1.ReadRepairMode
+	128, // 19: kvasir.admin.v1.NamespaceSettings.reporting_policy:type_name -> kvasir.topology.v1.ReportingPolicy
+	129, // 20: kvasir.admin.v1.NamespaceSettings.audit:type_name -> kvasir.topology.v1.AuditMode
+	31,  // 21: kvasir.admin.v1.CreateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
+	130, // 22: kvasir.admin.v1.CreateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	31,  // 23: kvasir.admin.v1.UpdateNamespaceRequest.settings:type_name -> kvasir.admin.v1.NamespaceSettings
+	130, // 24: kvasir.admin.v1.UpdateNamespaceResponse.namespace:type_name -> kvasir.topology.v1.Namespace
+	131, // 25: kvasir.admin.v1.UpdateNamespaceResponse.operation:type_name -> kvasir.topology.v1.Operation
+	114, // 26: kvasir.admin.v1.UpdateSettingsRequest.values:type_name -> kvasir.admin.v1.UpdateSettingsRequest.ValuesEntry
+	132, // 27: kvasir.admin.v1.UpdateSettingsResponse.before:type_name -> kvasir.topology.v1.SettingsVersion
+	132, // 28: kvasir.admin.v1.UpdateSettingsResponse.after:type_name -> kvasir.topology.v1.SettingsVersion
+	132, // 29: kvasir.admin.v1.ListSettingsResponse.versions:type_name -> kvasir.topology.v1.SettingsVersion
+	133, // 30: kvasir.admin.v1.GetCapacityResponse.settings:type_name -> kvasir.topology.v1.Settings
+	48,  // 31: kvasir.admin.v1.GetCapacityResponse.nodes:type_name -> kvasir.admin.v1.CapacityNode
+	134, // 32: kvasir.admin.v1.GetCapacityResponse.launching:type_name -> kvasir.topology.v1.Provision
+	49,  // 33: kvasir.admin.v1.GetCapacityResponse.signals:type_name -> kvasir.admin.v1.CapacitySignal
+	46,  // 34: kvasir.admin.v1.GetCapacityResponse.load_history:type_name -> kvasir.admin.v1.LoadHistory
+	47,  // 35: kvasir.admin.v1.LoadHistory.samples:type_name -> kvasir.admin.v1.LoadSample
+	134, // 36: kvasir.admin.v1.ListProvisionsResponse.provisions:type_name -> kvasir.topology.v1.Provision
+	135, // 37: kvasir.admin.v1.AcceptLossResponse.loss:type_name -> kvasir.topology.v1.Loss
+	136, // 38: kvasir.admin.v1.ListChangesResponse.changes:type_name -> kvasir.topology.v1.Change
+	131, // 39: kvasir.admin.v1.StartOperationRequest.operation:type_name -> kvasir.topology.v1.Operation
+	131, // 40: kvasir.admin.v1.StartOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	137, // 41: kvasir.admin.v1.SteerOperationRequest.state:type_name -> kvasir.topology.v1.Operation.State
+	131, // 42: kvasir.admin.v1.SteerOperationResponse.operation:type_name -> kvasir.topology.v1.Operation
+	64,  // 43: kvasir.admin.v1.ListOperationsResponse.operations:type_name -> kvasir.admin.v1.ObservedOperation
+	138, // 44: kvasir.admin.v1.ListOperationsResponse.backup:type_name -> kvasir.admin.v1.BackupStatus
+	64,  // 45: kvasir.admin.v1.ListOperationsResponse.backups:type_name -> kvasir.admin.v1.ObservedOperation
+	64,  // 46: kvasir.admin.v1.ReportOperationRequest.operation:type_name -> kvasir.admin.v1.ObservedOperation
+	137, // 47: kvasir.admin.v1.ReportOperationResponse.state:type_name -> kvasir.topology.v1.Operation.State
+	131, // 48: kvasir.admin.v1.ObservedOperation.operation:type_name -> kvasir.topology.v1.Operation
+	65,  // 49: kvasir.admin.v1.ObservedOperation.moving:type_name -> kvasir.admin.v1.MoveProgress
+	139, // 50: kvasir.admin.v1.MoveProgress.move:type_name -> kvasir.topology.v1.Move
+	140, // 51: kvasir.admin.v1.MoveProgress.phase:type_name -> kvasir.topology.v1.Phase
+	69,  // 52: kvasir.admin.v1.GetHotKeysResponse.keys:type_name -> kvasir.admin.v1.HotKey
+	69,  // 53: kvasir.admin.v1.GetHotKeysResponse.partitions:type_name -> kvasir.admin.v1.HotKey
+	68,  // 54: kvasir.admin.v1.GetHotKeysResponse.largest:type_name -> kvasir.admin.v1.PartitionSize
+	73,  // 55: kvasir.admin.v1.GetNodeUseResponse.vnodes:type_name -> kvasir.admin.v1.VnodeUse
+	72,  // 56: kvasir.admin.v1.GetNodeUseResponse.loads:type_name -> kvasir.admin.v1.VnodeLoad
+	0,   // 57: kvasir.admin.v1.NodeStatus.state:type_name -> kvasir.admin.v1.NodeStatus.State
+	75,  // 58: kvasir.admin.v1.NodeStatus.get:type_name -> kvasir.admin.v1.OperationStats
+	75,  // 59: kvasir.admin.v1.NodeStatus.put:type_name -> kvasir.admin.v1.OperationStats
+	75,  // 60: kvasir.admin.v1.NodeStatus.scan:type_name -> kvasir.admin.v1.OperationStats
+	76,  // 61: kvasir.admin.v1.NodeStatus.hints:type_name -> kvasir.admin.v1.HintBacklog
+	84,  // 62: kvasir.admin.v1.NodeStatus.queues:type_name -> kvasir.admin.v1.QueueDepth
+	83,  // 63: kvasir.admin.v1.NodeStatus.fillings:type_name -> kvasir.admin.v1.Filling
+	82,  // 64: kvasir.admin.v1.NodeStatus.copies:type_name -> kvasir.admin.v1.CopyProgress
+	80,  // 65: kvasir.admin.v1.NodeStatus.limitations:type_name -> kvasir.admin.v1.Limitation
+	81,  // 66: kvasir.admin.v1.NodeStatus.quarantines:type_name -> kvasir.admin.v1.VnodeRange
+	79,  // 67: kvasir.admin.v1.NodeStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	78,  // 68: kvasir.admin.v1.NodeStatus.expiring:type_name -> kvasir.admin.v1.ExpiringLogin
+	68,  // 69: kvasir.admin.v1.NodeStatus.large_partitions:type_name -> kvasir.admin.v1.PartitionSize
+	113, // 70: kvasir.admin.v1.NodeStatus.links:type_name -> kvasir.admin.v1.LinkStatus
+	141, // 71: kvasir.admin.v1.NodeStatus.troubled:type_name -> kvasir.admin.v1.NamespaceUse
+	1,   // 72: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
+	77,  // 73: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
+	79,  // 74: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	87,  // 75: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	142, // 76: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
+	77,  // 77: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
+	91,  // 78: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
+	87,  // 79: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	126, // 80: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
+	90,  // 81: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
+	92,  // 82: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
+	143, // 83: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
+	144, // 84: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
+	135, // 85: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
+	96,  // 86: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
+	2,   // 87: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
+	105, // 88: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
+	108, // 89: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
+	145, // 90: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
+	115, // 91: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	113, // 92: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
+	29,  // 93: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
+	32,  // 94: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
+	34,  // 95: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
+	36,  // 96: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
+	146, // 97: kvasir.admin.v1.ControlService.ConvertNamespace:input_type -> kvasir.admin.v1.ConvertNamespaceRequest
+	147, // 98: kvasir.admin.v1.ControlService.ChangeStandby:input_type -> kvasir.admin.v1.ChangeStandbyRequest
+	148, // 99: kvasir.admin.v1.ControlService.GetStandby:input_type -> kvasir.admin.v1.GetStandbyRequest
+	109, // 100: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
+	38,  // 101: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
+	54,  // 102: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
+	89,  // 103: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
+	56,  // 104: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
+	58,  // 105: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
+	60,  // 106: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
+	62,  // 107: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
+	40,  // 108: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
+	42,  // 109: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
+	44,  // 110: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
+	50,  // 111: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
+	52,  // 112: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
+	5,   // 113: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
+	7,   // 114: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
+	9,   // 115: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
+	11,  // 116: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
+	13,  // 117: kvasir.admin.v1.ControlService.AddOrchestrator:input_type -> kvasir.admin.v1.AddOrchestratorRequest
+	15,  // 118: kvasir.admin.v1.ControlService.RemoveOrchestrator:input_type -> kvasir.admin.v1.RemoveOrchestratorRequest
+	17,  // 119: kvasir.admin.v1.ControlService.RegisterOrchestrator:input_type -> kvasir.admin.v1.RegisterOrchestratorRequest
+	22,  // 120: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
+	24,  // 121: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
+	3,   // 122: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
+	74,  // 123: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
+	86,  // 124: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
+	70,  // 125: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
+	66,  // 126: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
+	111, // 127: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
+	94,  // 128: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
+	97,  // 129: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
+	101, // 130: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	103, // 131: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	106, // 132: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	99,  // 133: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
+	19,  // 134: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	30,  // 135: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	33,  // 136: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	35,  // 137: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	37,  // 138: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	149, // 139: kvasir.admin.v1.ControlService.ConvertNamespace:output_type -> kvasir.admin.v1.ConvertNamespaceResponse
+	150, // 140: kvasir.admin.v1.ControlService.ChangeStandby:output_type -> kvasir.admin.v1.ChangeStandbyResponse
+	151, // 141: kvasir.admin.v1.ControlService.GetStandby:output_type -> kvasir.admin.v1.GetStandbyResponse
+	110, // 142: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
+	39,  // 143: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	55,  // 144: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	93,  // 145: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	57,  // 146: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	59,  // 147: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	61,  // 148: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	63,  // 149: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	41,  // 150: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	43,  // 151: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	45,  // 152: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	51,  // 153: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	53,  // 154: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 155: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 156: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 157: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 158: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	14,  // 159: kvasir.admin.v1.ControlService.AddOrchestrator:output_type -> kvasir.admin.v1.AddOrchestratorResponse
+	16,  // 160: kvasir.admin.v1.ControlService.RemoveOrchestrator:output_type -> kvasir.admin.v1.RemoveOrchestratorResponse
+	18,  // 161: kvasir.admin.v1.ControlService.RegisterOrchestrator:output_type -> kvasir.admin.v1.RegisterOrchestratorResponse
+	23,  // 162: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	28,  // 163: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 164: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	85,  // 165: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	88,  // 166: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	71,  // 167: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	67,  // 168: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	112, // 169: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
+	95,  // 170: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	98,  // 171: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	102, // 172: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	104, // 173: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	107, // 174: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	100, // 175: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
+	20,  // 176: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	135, // [135:177] is the sub-list for method output_type
+	93,  // [93:135] is the sub-list for method input_type
+	93,  // [93:93] is the sub-list for extension type_name
+	93,  // [93:93] is the sub-list for extension extendee
+	0,   // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_admin_proto_init() }
@@ -8711,7 +9125,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 	file_kvasir_admin_v1_usage_proto_init()
 	file_kvasir_admin_v1_backup_proto_init()
 	file_kvasir_admin_v1_position_proto_init()
-	file_kvasir_admin_v1_admin_proto_msgTypes[16].OneofWrappers = []any{
+	file_kvasir_admin_v1_admin_proto_msgTypes[22].OneofWrappers = []any{
 		(*AccessEdit_User)(nil),
 		(*AccessEdit_Role)(nil),
 		(*AccessEdit_Add)(nil),
@@ -8727,19 +9141,19 @@ func file_kvasir_admin_v1_admin_proto_init() {
 		(*AccessEdit_AcceptCertificate)(nil),
 		(*AccessEdit_Home)(nil),
 	}
-	file_kvasir_admin_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
-	file_kvasir_admin_v1_admin_proto_msgTypes[94].OneofWrappers = []any{
+	file_kvasir_admin_v1_admin_proto_msgTypes[28].OneofWrappers = []any{}
+	file_kvasir_admin_v1_admin_proto_msgTypes[100].OneofWrappers = []any{
 		(*ExplainCollectionRequest_Key)(nil),
 		(*ExplainCollectionRequest_Vnode)(nil),
 	}
-	file_kvasir_admin_v1_admin_proto_msgTypes[104].OneofWrappers = []any{}
+	file_kvasir_admin_v1_admin_proto_msgTypes[110].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_admin_v1_admin_proto_rawDesc), len(file_kvasir_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   107,
+			NumMessages:   113,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

@@ -19,33 +19,36 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	ControlService_RegisterNode_FullMethodName     = "/kvasir.admin.v1.ControlService/RegisterNode"
-	ControlService_CreateNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/CreateNamespace"
-	ControlService_UpdateNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/UpdateNamespace"
-	ControlService_DropNamespace_FullMethodName    = "/kvasir.admin.v1.ControlService/DropNamespace"
-	ControlService_ConvertNamespace_FullMethodName = "/kvasir.admin.v1.ControlService/ConvertNamespace"
-	ControlService_ChangeStandby_FullMethodName    = "/kvasir.admin.v1.ControlService/ChangeStandby"
-	ControlService_GetStandby_FullMethodName       = "/kvasir.admin.v1.ControlService/GetStandby"
-	ControlService_ChangeLinks_FullMethodName      = "/kvasir.admin.v1.ControlService/ChangeLinks"
-	ControlService_RenameNamespace_FullMethodName  = "/kvasir.admin.v1.ControlService/RenameNamespace"
-	ControlService_ListChanges_FullMethodName      = "/kvasir.admin.v1.ControlService/ListChanges"
-	ControlService_GetClusterStatus_FullMethodName = "/kvasir.admin.v1.ControlService/GetClusterStatus"
-	ControlService_StartOperation_FullMethodName   = "/kvasir.admin.v1.ControlService/StartOperation"
-	ControlService_SteerOperation_FullMethodName   = "/kvasir.admin.v1.ControlService/SteerOperation"
-	ControlService_ListOperations_FullMethodName   = "/kvasir.admin.v1.ControlService/ListOperations"
-	ControlService_ReportOperation_FullMethodName  = "/kvasir.admin.v1.ControlService/ReportOperation"
-	ControlService_UpdateSettings_FullMethodName   = "/kvasir.admin.v1.ControlService/UpdateSettings"
-	ControlService_ListSettings_FullMethodName     = "/kvasir.admin.v1.ControlService/ListSettings"
-	ControlService_GetCapacity_FullMethodName      = "/kvasir.admin.v1.ControlService/GetCapacity"
-	ControlService_ListProvisions_FullMethodName   = "/kvasir.admin.v1.ControlService/ListProvisions"
-	ControlService_AcceptLoss_FullMethodName       = "/kvasir.admin.v1.ControlService/AcceptLoss"
-	ControlService_GrantLease_FullMethodName       = "/kvasir.admin.v1.ControlService/GrantLease"
-	ControlService_EvictCopies_FullMethodName      = "/kvasir.admin.v1.ControlService/EvictCopies"
-	ControlService_RaiseLevel_FullMethodName       = "/kvasir.admin.v1.ControlService/RaiseLevel"
-	ControlService_HoldBack_FullMethodName         = "/kvasir.admin.v1.ControlService/HoldBack"
-	ControlService_GetAccess_FullMethodName        = "/kvasir.admin.v1.ControlService/GetAccess"
-	ControlService_ChangeAccess_FullMethodName     = "/kvasir.admin.v1.ControlService/ChangeAccess"
-	ControlService_GetLogins_FullMethodName        = "/kvasir.admin.v1.ControlService/GetLogins"
+	ControlService_RegisterNode_FullMethodName         = "/kvasir.admin.v1.ControlService/RegisterNode"
+	ControlService_CreateNamespace_FullMethodName      = "/kvasir.admin.v1.ControlService/CreateNamespace"
+	ControlService_UpdateNamespace_FullMethodName      = "/kvasir.admin.v1.ControlService/UpdateNamespace"
+	ControlService_DropNamespace_FullMethodName        = "/kvasir.admin.v1.ControlService/DropNamespace"
+	ControlService_ConvertNamespace_FullMethodName     = "/kvasir.admin.v1.ControlService/ConvertNamespace"
+	ControlService_ChangeStandby_FullMethodName        = "/kvasir.admin.v1.ControlService/ChangeStandby"
+	ControlService_GetStandby_FullMethodName           = "/kvasir.admin.v1.ControlService/GetStandby"
+	ControlService_ChangeLinks_FullMethodName          = "/kvasir.admin.v1.ControlService/ChangeLinks"
+	ControlService_RenameNamespace_FullMethodName      = "/kvasir.admin.v1.ControlService/RenameNamespace"
+	ControlService_ListChanges_FullMethodName          = "/kvasir.admin.v1.ControlService/ListChanges"
+	ControlService_GetClusterStatus_FullMethodName     = "/kvasir.admin.v1.ControlService/GetClusterStatus"
+	ControlService_StartOperation_FullMethodName       = "/kvasir.admin.v1.ControlService/StartOperation"
+	ControlService_SteerOperation_FullMethodName       = "/kvasir.admin.v1.ControlService/SteerOperation"
+	ControlService_ListOperations_FullMethodName       = "/kvasir.admin.v1.ControlService/ListOperations"
+	ControlService_ReportOperation_FullMethodName      = "/kvasir.admin.v1.ControlService/ReportOperation"
+	ControlService_UpdateSettings_FullMethodName       = "/kvasir.admin.v1.ControlService/UpdateSettings"
+	ControlService_ListSettings_FullMethodName         = "/kvasir.admin.v1.ControlService/ListSettings"
+	ControlService_GetCapacity_FullMethodName          = "/kvasir.admin.v1.ControlService/GetCapacity"
+	ControlService_ListProvisions_FullMethodName       = "/kvasir.admin.v1.ControlService/ListProvisions"
+	ControlService_AcceptLoss_FullMethodName           = "/kvasir.admin.v1.ControlService/AcceptLoss"
+	ControlService_GrantLease_FullMethodName           = "/kvasir.admin.v1.ControlService/GrantLease"
+	ControlService_EvictCopies_FullMethodName          = "/kvasir.admin.v1.ControlService/EvictCopies"
+	ControlService_RaiseLevel_FullMethodName           = "/kvasir.admin.v1.ControlService/RaiseLevel"
+	ControlService_HoldBack_FullMethodName             = "/kvasir.admin.v1.ControlService/HoldBack"
+	ControlService_AddOrchestrator_FullMethodName      = "/kvasir.admin.v1.ControlService/AddOrchestrator"
+	ControlService_RemoveOrchestrator_FullMethodName   = "/kvasir.admin.v1.ControlService/RemoveOrchestrator"
+	ControlService_RegisterOrchestrator_FullMethodName = "/kvasir.admin.v1.ControlService/RegisterOrchestrator"
+	ControlService_GetAccess_FullMethodName            = "/kvasir.admin.v1.ControlService/GetAccess"
+	ControlService_ChangeAccess_FullMethodName         = "/kvasir.admin.v1.ControlService/ChangeAccess"
+	ControlService_GetLogins_FullMethodName            = "/kvasir.admin.v1.ControlService/GetLogins"
 )
 
 // ControlServiceClient is the client API for ControlService service.
@@ -105,6 +108,15 @@ type ControlServiceClient interface {
 	// HoldBack drains a reporting node, or allows a drained node to be given slots and copies
 	// again.
 	HoldBack(ctx context.Context, in *HoldBackRequest, opts ...grpc.CallOption) (*HoldBackResponse, error)
+	// AddOrchestrator adds a running orchestrator with an empty data directory as a non-voter. The
+	// leader makes it a voter once it has caught up. Adding it again changes nothing.
+	AddOrchestrator(ctx context.Context, in *AddOrchestratorRequest, opts ...grpc.CallOption) (*AddOrchestratorResponse, error)
+	// RemoveOrchestrator removes an orchestrator, unless less than a majority of the others is
+	// running. A leader that is to be removed hands over its leadership, and returns NO_LEADER.
+	RemoveOrchestrator(ctx context.Context, in *RemoveOrchestratorRequest, opts ...grpc.CallOption) (*RemoveOrchestratorResponse, error)
+	// RegisterOrchestrator records the addresses of an orchestrator of the cluster. Only
+	// orchestrators call it.
+	RegisterOrchestrator(ctx context.Context, in *RegisterOrchestratorRequest, opts ...grpc.CallOption) (*RegisterOrchestratorResponse, error)
 	// GetAccess says who may do what, and how that has changed.
 	GetAccess(ctx context.Context, in *GetAccessRequest, opts ...grpc.CallOption) (*GetAccessResponse, error)
 	// ChangeAccess changes who may do what. The response comes when all nodes that can be reached act
@@ -363,6 +375,36 @@ func (c *controlServiceClient) HoldBack(ctx context.Context, in *HoldBackRequest
 	return out, nil
 }
 
+func (c *controlServiceClient) AddOrchestrator(ctx context.Context, in *AddOrchestratorRequest, opts ...grpc.CallOption) (*AddOrchestratorResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AddOrchestratorResponse)
+	err := c.cc.Invoke(ctx, ControlService_AddOrchestrator_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlServiceClient) RemoveOrchestrator(ctx context.Context, in *RemoveOrchestratorRequest, opts ...grpc.CallOption) (*RemoveOrchestratorResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveOrchestratorResponse)
+	err := c.cc.Invoke(ctx, ControlService_RemoveOrchestrator_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlServiceClient) RegisterOrchestrator(ctx context.Context, in *RegisterOrchestratorRequest, opts ...grpc.CallOption) (*RegisterOrchestratorResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RegisterOrchestratorResponse)
+	err := c.cc.Invoke(ctx, ControlService_RegisterOrchestrator_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *controlServiceClient) GetAccess(ctx context.Context, in *GetAccessRequest, opts ...grpc.CallOption) (*GetAccessResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetAccessResponse)
@@ -450,6 +492,15 @@ type ControlServiceServer interface {
 	// HoldBack drains a reporting node, or allows a drained node to be given slots and copies
 	// again.
 	HoldBack(context.Context, *HoldBackRequest) (*HoldBackResponse, error)
+	// AddOrchestrator adds a running orchestrator with an empty data directory as a non-voter. The
+	// leader makes it a voter once it has caught up. Adding it again changes nothing.
+	AddOrchestrator(context.Context, *AddOrchestratorRequest) (*AddOrchestratorResponse, error)
+	// RemoveOrchestrator removes an orchestrator, unless less than a majority of the others is
+	// running. A leader that is to be removed hands over its leadership, and returns NO_LEADER.
+	RemoveOrchestrator(context.Context, *RemoveOrchestratorRequest) (*RemoveOrchestratorResponse, error)
+	// RegisterOrchestrator records the addresses of an orchestrator of the cluster. Only
+	// orchestrators call it.
+	RegisterOrchestrator(context.Context, *RegisterOrchestratorRequest) (*RegisterOrchestratorResponse, error)
 	// GetAccess says who may do what, and how that has changed.
 	GetAccess(context.Context, *GetAccessRequest) (*GetAccessResponse, error)
 	// ChangeAccess changes who may do what. The response comes when all nodes that can be reached act
@@ -539,6 +590,15 @@ func (UnimplementedControlServiceServer) RaiseLevel(context.Context, *RaiseLevel
 }
 func (UnimplementedControlServiceServer) HoldBack(context.Context, *HoldBackRequest) (*HoldBackResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method HoldBack not implemented")
+}
+func (UnimplementedControlServiceServer) AddOrchestrator(context.Context, *AddOrchestratorRequest) (*AddOrchestratorResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddOrchestrator not implemented")
+}
+func (UnimplementedControlServiceServer) RemoveOrchestrator(context.Context, *RemoveOrchestratorRequest) (*RemoveOrchestratorResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveOrchestrator not implemented")
+}
+func (UnimplementedControlServiceServer) RegisterOrchestrator(context.Context, *RegisterOrchestratorRequest) (*RegisterOrchestratorResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RegisterOrchestrator not implemented")
 }
 func (UnimplementedControlServiceServer) GetAccess(context.Context, *GetAccessRequest) (*GetAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetAccess not implemented")
@@ -1002,6 +1062,60 @@ func _ControlService_HoldBack_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ControlService_AddOrchestrator_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddOrchestratorRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServiceServer).AddOrchestrator(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlService_AddOrchestrator_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServiceServer).AddOrchestrator(ctx, req.(*AddOrchestratorRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ControlService_RemoveOrchestrator_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveOrchestratorRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServiceServer).RemoveOrchestrator(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlService_RemoveOrchestrator_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServiceServer).RemoveOrchestrator(ctx, req.(*RemoveOrchestratorRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ControlService_RegisterOrchestrator_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RegisterOrchestratorRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServiceServer).RegisterOrchestrator(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlService_RegisterOrchestrator_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServiceServer).RegisterOrchestrator(ctx, req.(*RegisterOrchestratorRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ControlService_GetAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetAccessRequest)
 	if err := dec(in); err != nil {
@@ -1158,6 +1272,18 @@ var ControlService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "HoldBack",
 			Handler:    _ControlService_HoldBack_Handler,
+		},
+		{
+			MethodName: "AddOrchestrator",
+			Handler:    _ControlService_AddOrchestrator_Handler,
+		},
+		{
+			MethodName: "RemoveOrchestrator",
+			Handler:    _ControlService_RemoveOrchestrator_Handler,
+		},
+		{
+			MethodName: "RegisterOrchestrator",
+			Handler:    _ControlService_RegisterOrchestrator_Handler,
 		},
 		{
 			MethodName: "GetAccess",

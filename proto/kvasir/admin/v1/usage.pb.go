@@ -496,9 +496,13 @@ func (x *SlowRequest) GetReplica() uint64 {
 }
 
 type ExchangeSizesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Incarnation   uint64                 `protobuf:"varint,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Namespaces    []*NamespaceSizes      `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Incarnation uint64                 `protobuf:"varint,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// Those that have changed, and from time to time all.
+	Namespaces []*NamespaceSizes `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// Those of the last response. They ask for only the totals that have changed since.
+	Run           uint64 `protobuf:"fixed64,3,opt,name=run,proto3" json:"run,omitempty"`
+	Version       uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -545,6 +549,20 @@ func (x *ExchangeSizesRequest) GetNamespaces() []*NamespaceSizes {
 		return x.Namespaces
 	}
 	return nil
+}
+
+func (x *ExchangeSizesRequest) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *ExchangeSizesRequest) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 // NamespaceSizes has the vnodes of a namespace whose first live replica the caller is.
@@ -676,7 +694,11 @@ func (x *AgeBucket) GetBytes() uint64 {
 type ExchangeSizesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty until the receiver has had the time to hear from all nodes.
-	Namespaces    []*NamespaceTotal `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	Namespaces []*NamespaceTotal `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// Changes when the receiver has forgotten all reports. The caller then reports all namespaces.
+	Run uint64 `protobuf:"fixed64,2,opt,name=run,proto3" json:"run,omitempty"`
+	// Counts the changes of totals that the caller has been told of.
+	Version       uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -716,6 +738,20 @@ func (x *ExchangeSizesResponse) GetNamespaces() []*NamespaceTotal {
 		return x.Namespaces
 	}
 	return nil
+}
+
+func (x *ExchangeSizesResponse) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *ExchangeSizesResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 type NamespaceTotal struct {
@@ -1099,12 +1135,14 @@ const file_kvasir_admin_v1_usage_proto_rawDesc = "" +
 	"\areplica\x18\x0e \x01(\x04R\areplica\x1a:\n" +
 	"\fSpentUsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"y\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xa5\x01\n" +
 	"\x14ExchangeSizesRequest\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12?\n" +
 	"\n" +
 	"namespaces\x18\x02 \x03(\v2\x1f.kvasir.admin.v1.NamespaceSizesR\n" +
-	"namespaces\"\x83\x02\n" +
+	"namespaces\x12\x10\n" +
+	"\x03run\x18\x03 \x01(\x06R\x03run\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\"\x83\x02\n" +
 	"\x0eNamespaceSizes\x12!\n" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12C\n" +
 	"\x06vnodes\x18\x02 \x03(\v2+.kvasir.admin.v1.NamespaceSizes.VnodesEntryR\x06vnodes\x12\x1e\n" +
@@ -1117,11 +1155,13 @@ const file_kvasir_admin_v1_usage_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"7\n" +
 	"\tAgeBucket\x12\x14\n" +
 	"\x05until\x18\x01 \x01(\x06R\x05until\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"X\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x84\x01\n" +
 	"\x15ExchangeSizesResponse\x12?\n" +
 	"\n" +
 	"namespaces\x18\x01 \x03(\v2\x1f.kvasir.admin.v1.NamespaceTotalR\n" +
-	"namespaces\"a\n" +
+	"namespaces\x12\x10\n" +
+	"\x03run\x18\x02 \x01(\x06R\x03run\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"a\n" +
 	"\x0eNamespaceTotal\x12!\n" +
 	"\fnamespace_id\x18\x01 \x01(\rR\vnamespaceId\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x16\n" +

@@ -40,8 +40,12 @@ type WatchRequest struct {
 	// All present records come first.
 	FromStart bool `protobuf:"varint,9,opt,name=from_start,json=fromStart,proto3" json:"from_start,omitempty"`
 	// The stream ends once its watermark has reached this time, in milliseconds since 1970. 0: never.
+	// A list has the records as they were at that time. If the log cannot show them, the stream fails
+	// with TOKEN_TOO_OLD.
 	UntilMs uint64 `protobuf:"varint,10,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
-	// Send every write, in the order of times, about 5 s after it was made.
+	// until_ms stands for the present. If a list is sent, the stream ends at its listed_ms instead.
+	UntilNow bool `protobuf:"varint,22,opt,name=until_now,json=untilNow,proto3" json:"until_now,omitempty"`
+	// Send every write, in the order of times, usually within a second after it was made.
 	InOrder bool `protobuf:"varint,11,opt,name=in_order,json=inOrder,proto3" json:"in_order,omitempty"`
 	// Fail with TOKEN_TOO_OLD where all present records would have to be sent.
 	NoList   bool `protobuf:"varint,12,opt,name=no_list,json=noList,proto3" json:"no_list,omitempty"`
@@ -158,6 +162,13 @@ func (x *WatchRequest) GetUntilMs() uint64 {
 		return x.UntilMs
 	}
 	return 0
+}
+
+func (x *WatchRequest) GetUntilNow() bool {
+	if x != nil {
+		return x.UntilNow
+	}
+	return false
 }
 
 func (x *WatchRequest) GetInOrder() bool {
@@ -425,7 +436,14 @@ type WatchResponse struct {
 	Listed    bool       `protobuf:"varint,3,opt,name=listed,proto3" json:"listed,omitempty"`
 	Watermark *Watermark `protobuf:"bytes,4,opt,name=watermark,proto3" json:"watermark,omitempty"`
 	// All keys of a peek have been named, and the stream ends.
-	Peeked        bool `protobuf:"varint,5,opt,name=peeked,proto3" json:"peeked,omitempty"`
+	Peeked bool `protobuf:"varint,5,opt,name=peeked,proto3" json:"peeked,omitempty"`
+	// With listed: nothing in the list is later than this time, by the hybrid clock and in milliseconds
+	// since 1970. Changes up to then may follow although the list has them already.
+	ListedAt uint64 `protobuf:"fixed64,6,opt,name=listed_at,json=listedAt,proto3" json:"listed_at,omitempty"`
+	ListedMs uint64 `protobuf:"varint,7,opt,name=listed_ms,json=listedMs,proto3" json:"listed_ms,omitempty"`
+	// With listed: the list is a snapshot of a conditional namespace. With in_order, the list and the
+	// changes also have whole transactions at each watermark from listed_at on.
+	Snapshot      bool `protobuf:"varint,8,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -491,6 +509,27 @@ func (x *WatchResponse) GetWatermark() *Watermark {
 func (x *WatchResponse) GetPeeked() bool {
 	if x != nil {
 		return x.Peeked
+	}
+	return false
+}
+
+func (x *WatchResponse) GetListedAt() uint64 {
+	if x != nil {
+		return x.ListedAt
+	}
+	return 0
+}
+
+func (x *WatchResponse) GetListedMs() uint64 {
+	if x != nil {
+		return x.ListedMs
+	}
+	return 0
+}
+
+func (x *WatchResponse) GetSnapshot() bool {
+	if x != nil {
+		return x.Snapshot
 	}
 	return false
 }
@@ -683,7 +722,7 @@ var File_kvasir_kv_v1_feed_proto protoreflect.FileDescriptor
 
 const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\n" +
-	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xa8\x03\n" +
+	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xc5\x03\n" +
 	"\fWatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -696,7 +735,8 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\n" +
 	"from_start\x18\t \x01(\bR\tfromStart\x12\x19\n" +
 	"\buntil_ms\x18\n" +
-	" \x01(\x04R\auntilMs\x12\x19\n" +
+	" \x01(\x04R\auntilMs\x12\x1b\n" +
+	"\tuntil_now\x18\x16 \x01(\bR\buntilNow\x12\x19\n" +
 	"\bin_order\x18\v \x01(\bR\ainOrder\x12\x17\n" +
 	"\ano_list\x18\f \x01(\bR\x06noList\x12\x1b\n" +
 	"\tkeys_only\x18\r \x01(\bR\bkeysOnly\x12\x14\n" +
@@ -720,13 +760,16 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\ttimestamp\x18\x02 \x01(\x06R\ttimestamp\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\x12\x18\n" +
 	"\astalled\x18\x04 \x01(\tR\astalled\x12\x10\n" +
-	"\x03now\x18\x05 \x01(\x06R\x03now\"\xc0\x01\n" +
+	"\x03now\x18\x05 \x01(\x06R\x03now\"\x96\x02\n" +
 	"\rWatchResponse\x12\x18\n" +
 	"\alisting\x18\x01 \x01(\bR\alisting\x12.\n" +
 	"\achanges\x18\x02 \x03(\v2\x14.kvasir.kv.v1.ChangeR\achanges\x12\x16\n" +
 	"\x06listed\x18\x03 \x01(\bR\x06listed\x125\n" +
 	"\twatermark\x18\x04 \x01(\v2\x17.kvasir.kv.v1.WatermarkR\twatermark\x12\x16\n" +
-	"\x06peeked\x18\x05 \x01(\bR\x06peeked\"\x14\n" +
+	"\x06peeked\x18\x05 \x01(\bR\x06peeked\x12\x1b\n" +
+	"\tlisted_at\x18\x06 \x01(\x06R\blistedAt\x12\x1b\n" +
+	"\tlisted_ms\x18\a \x01(\x04R\blistedMs\x12\x1a\n" +
+	"\bsnapshot\x18\b \x01(\bR\bsnapshot\"\x14\n" +
 	"\x12ListWatchesRequest\"J\n" +
 	"\x13ListWatchesResponse\x123\n" +
 	"\awatches\x18\x01 \x03(\v2\x19.kvasir.kv.v1.WatchStatusR\awatches\"\xfd\x01\n" +

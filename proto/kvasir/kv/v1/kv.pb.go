@@ -284,7 +284,7 @@ func (x TraceEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TraceEvent_Kind.Descriptor instead.
 func (TraceEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33, 0}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35, 0}
 }
 
 // Version orders the writes of one key. The greatest one wins.
@@ -947,7 +947,9 @@ type GetRequest struct {
 	Replica string `protobuf:"bytes,9,opt,name=replica,proto3" json:"replica,omitempty"`
 	// For Kvasir's own tools: collections of Redis are treated as they are stored, with their pages. That
 	// form may change. Without raw, a get of a collection fails with WRONG_TYPE.
-	Raw           bool `protobuf:"varint,10,opt,name=raw,proto3" json:"raw,omitempty"`
+	Raw bool `protobuf:"varint,10,opt,name=raw,proto3" json:"raw,omitempty"`
+	// Read the snapshot with this timestamp instead of the present state: see Snapshot.
+	Snapshot      uint64 `protobuf:"fixed64,11,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1050,6 +1052,13 @@ func (x *GetRequest) GetRaw() bool {
 		return x.Raw
 	}
 	return false
+}
+
+func (x *GetRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
 }
 
 type GetResponse struct {
@@ -2309,7 +2318,9 @@ type GetAllRequest struct {
 	// As in GetRequest.
 	Raw bool `protobuf:"varint,5,opt,name=raw,proto3" json:"raw,omitempty"`
 	// As in CommitRequest.
-	NamespaceId   uint32 `protobuf:"varint,6,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	NamespaceId uint32 `protobuf:"varint,6,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	// As in GetRequest.
+	Snapshot      uint64 `protobuf:"fixed64,7,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2386,6 +2397,13 @@ func (x *GetAllRequest) GetNamespaceId() uint32 {
 	return 0
 }
 
+func (x *GetAllRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
 type GetAllResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One for each key, in the order of the request.
@@ -2431,6 +2449,128 @@ func (x *GetAllResponse) GetValues() []*GetResponse {
 	return nil
 }
 
+type SnapshotRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The timestamp of a snapshot to keep for longer, or 0 to take a new one.
+	Snapshot uint64 `protobuf:"fixed64,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// For how long from now on: at least a minute, and at most 24 hours.
+	KeepMs        uint64 `protobuf:"varint,3,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	Token         uint64 `protobuf:"fixed64,4,opt,name=token,proto3" json:"token,omitempty"`
+	Epoch         uint64 `protobuf:"fixed64,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotRequest) Reset() {
+	*x = SnapshotRequest{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotRequest) ProtoMessage() {}
+
+func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
+func (*SnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *SnapshotRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *SnapshotRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *SnapshotRequest) GetKeepMs() uint64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
+}
+
+func (x *SnapshotRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *SnapshotRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+type SnapshotResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Snapshot      uint64                 `protobuf:"fixed64,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotResponse) Reset() {
+	*x = SnapshotResponse{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotResponse) ProtoMessage() {}
+
+func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
+func (*SnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *SnapshotResponse) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
 type ScanRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -2461,14 +2601,19 @@ type ScanRequest struct {
 	Fallback Fallback `protobuf:"varint,16,opt,name=fallback,proto3,enum=kvasir.kv.v1.Fallback" json:"fallback,omitempty"`
 	// Small pages, each of a few vnodes, which delay other requests less. The keys are then in order
 	// only within a partition.
-	ByVnodes      bool `protobuf:"varint,17,opt,name=by_vnodes,json=byVnodes,proto3" json:"by_vnodes,omitempty"`
+	ByVnodes bool `protobuf:"varint,17,opt,name=by_vnodes,json=byVnodes,proto3" json:"by_vnodes,omitempty"`
+	// As in GetRequest.
+	Snapshot uint64 `protobuf:"fixed64,18,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// For the first page: read a new snapshot. Pass the snapshot of the response with the next pages.
+	// Plain namespaces ignore it, and so do scans with a read quorum below a majority.
+	TakeSnapshot  bool `protobuf:"varint,19,opt,name=take_snapshot,json=takeSnapshot,proto3" json:"take_snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2625,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2638,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ScanRequest) GetNamespace() string {
@@ -2615,6 +2760,20 @@ func (x *ScanRequest) GetByVnodes() bool {
 	return false
 }
 
+func (x *ScanRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *ScanRequest) GetTakeSnapshot() bool {
+	if x != nil {
+		return x.TakeSnapshot
+	}
+	return false
+}
+
 type ScanRecord struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Key         []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -2630,7 +2789,7 @@ type ScanRecord struct {
 
 func (x *ScanRecord) Reset() {
 	*x = ScanRecord{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +2801,7 @@ func (x *ScanRecord) String() string {
 func (*ScanRecord) ProtoMessage() {}
 
 func (x *ScanRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +2814,7 @@ func (x *ScanRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRecord.ProtoReflect.Descriptor instead.
 func (*ScanRecord) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ScanRecord) GetKey() []byte {
@@ -2706,7 +2865,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2718,7 +2877,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2731,7 +2890,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RestoreRequest) GetNamespace() string {
@@ -2771,7 +2930,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +2942,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +2955,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RestoreResponse) GetEpoch() uint64 {
@@ -2810,15 +2969,17 @@ type ScanResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Records []*ScanRecord          `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
 	// Empty when the scan is complete.
-	ResumeToken   []byte `protobuf:"bytes,2,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
-	Epoch         uint64 `protobuf:"fixed64,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	ResumeToken []byte `protobuf:"bytes,2,opt,name=resume_token,json=resumeToken,proto3" json:"resume_token,omitempty"`
+	Epoch       uint64 `protobuf:"fixed64,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The timestamp of the snapshot that was read and is still kept, or 0.
+	Snapshot      uint64 `protobuf:"fixed64,4,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2830,7 +2991,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2843,7 +3004,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ScanResponse) GetRecords() []*ScanRecord {
@@ -2867,6 +3028,13 @@ func (x *ScanResponse) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *ScanResponse) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
 type RedisRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -2875,14 +3043,16 @@ type RedisRequest struct {
 	Writes bool   `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
 	Epoch  uint64 `protobuf:"fixed64,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The commands may use this key, and the others of its partition.
-	Key           []byte `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	Key []byte `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
+	// As in GetRequest. The commands must not write.
+	Snapshot      uint64 `protobuf:"fixed64,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RedisRequest) Reset() {
 	*x = RedisRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2894,7 +3064,7 @@ func (x *RedisRequest) String() string {
 func (*RedisRequest) ProtoMessage() {}
 
 func (x *RedisRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2907,7 +3077,7 @@ func (x *RedisRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedisRequest.ProtoReflect.Descriptor instead.
 func (*RedisRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RedisRequest) GetNamespace() string {
@@ -2945,6 +3115,13 @@ func (x *RedisRequest) GetKey() []byte {
 	return nil
 }
 
+func (x *RedisRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
 type RedisCommand struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Words         [][]byte               `protobuf:"bytes,1,rep,name=words,proto3" json:"words,omitempty"`
@@ -2954,7 +3131,7 @@ type RedisCommand struct {
 
 func (x *RedisCommand) Reset() {
 	*x = RedisCommand{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3143,7 @@ func (x *RedisCommand) String() string {
 func (*RedisCommand) ProtoMessage() {}
 
 func (x *RedisCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3156,7 @@ func (x *RedisCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedisCommand.ProtoReflect.Descriptor instead.
 func (*RedisCommand) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RedisCommand) GetWords() [][]byte {
@@ -2999,7 +3176,7 @@ type RedisResponse struct {
 
 func (x *RedisResponse) Reset() {
 	*x = RedisResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3188,7 @@ func (x *RedisResponse) String() string {
 func (*RedisResponse) ProtoMessage() {}
 
 func (x *RedisResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3201,7 @@ func (x *RedisResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedisResponse.ProtoReflect.Descriptor instead.
 func (*RedisResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RedisResponse) GetReply() []byte {
@@ -3048,7 +3225,7 @@ type TraceEvent struct {
 
 func (x *TraceEvent) Reset() {
 	*x = TraceEvent{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3237,7 @@ func (x *TraceEvent) String() string {
 func (*TraceEvent) ProtoMessage() {}
 
 func (x *TraceEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3250,7 @@ func (x *TraceEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceEvent.ProtoReflect.Descriptor instead.
 func (*TraceEvent) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TraceEvent) GetAtUs() uint64 {
@@ -3115,7 +3292,7 @@ type TraceRequest struct {
 
 func (x *TraceRequest) Reset() {
 	*x = TraceRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3127,7 +3304,7 @@ func (x *TraceRequest) String() string {
 func (*TraceRequest) ProtoMessage() {}
 
 func (x *TraceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3140,7 +3317,7 @@ func (x *TraceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceRequest.ProtoReflect.Descriptor instead.
 func (*TraceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *TraceRequest) GetTraceId() uint64 {
@@ -3168,7 +3345,7 @@ type TraceResponse struct {
 
 func (x *TraceResponse) Reset() {
 	*x = TraceResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3180,7 +3357,7 @@ func (x *TraceResponse) String() string {
 func (*TraceResponse) ProtoMessage() {}
 
 func (x *TraceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3193,7 +3370,7 @@ func (x *TraceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceResponse.ProtoReflect.Descriptor instead.
 func (*TraceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *TraceResponse) GetEvents() []*TraceEvent {
@@ -3231,6 +3408,7 @@ type SessionCall struct {
 	//	*SessionCall_Commit
 	//	*SessionCall_GetAll
 	//	*SessionCall_Redis
+	//	*SessionCall_Snapshot
 	Request isSessionCall_Request `protobuf_oneof:"request"`
 	// The uptime of the node, in milliseconds, by which a write must have begun. After that the node
 	// refuses the write. 0 means no limit.
@@ -3252,7 +3430,7 @@ type SessionCall struct {
 
 func (x *SessionCall) Reset() {
 	*x = SessionCall{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3442,7 @@ func (x *SessionCall) String() string {
 func (*SessionCall) ProtoMessage() {}
 
 func (x *SessionCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3455,7 @@ func (x *SessionCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionCall.ProtoReflect.Descriptor instead.
 func (*SessionCall) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{36}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SessionCall) GetId() uint64 {
@@ -3427,6 +3605,15 @@ func (x *SessionCall) GetRedis() *RedisRequest {
 	return nil
 }
 
+func (x *SessionCall) GetSnapshot() *SnapshotRequest {
+	if x != nil {
+		if x, ok := x.Request.(*SessionCall_Snapshot); ok {
+			return x.Snapshot
+		}
+	}
+	return nil
+}
+
 func (x *SessionCall) GetStartByMs() uint64 {
 	if x != nil {
 		return x.StartByMs
@@ -3502,6 +3689,10 @@ type SessionCall_Redis struct {
 	Redis *RedisRequest `protobuf:"bytes,17,opt,name=redis,proto3,oneof"`
 }
 
+type SessionCall_Snapshot struct {
+	Snapshot *SnapshotRequest `protobuf:"bytes,19,opt,name=snapshot,proto3,oneof"`
+}
+
 func (*SessionCall_Put) isSessionCall_Request() {}
 
 func (*SessionCall_Get) isSessionCall_Request() {}
@@ -3530,6 +3721,8 @@ func (*SessionCall_GetAll) isSessionCall_Request() {}
 
 func (*SessionCall_Redis) isSessionCall_Request() {}
 
+func (*SessionCall_Snapshot) isSessionCall_Request() {}
+
 type PingRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sender's wall clock, in milliseconds since 1970.
@@ -3540,7 +3733,7 @@ type PingRequest struct {
 
 func (x *PingRequest) Reset() {
 	*x = PingRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3552,7 +3745,7 @@ func (x *PingRequest) String() string {
 func (*PingRequest) ProtoMessage() {}
 
 func (x *PingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3565,7 +3758,7 @@ func (x *PingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingRequest.ProtoReflect.Descriptor instead.
 func (*PingRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{37}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PingRequest) GetWallMs() uint64 {
@@ -3587,7 +3780,7 @@ type PingResponse struct {
 
 func (x *PingResponse) Reset() {
 	*x = PingResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +3792,7 @@ func (x *PingResponse) String() string {
 func (*PingResponse) ProtoMessage() {}
 
 func (x *PingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +3805,7 @@ func (x *PingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResponse.ProtoReflect.Descriptor instead.
 func (*PingResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{38}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PingResponse) GetWallMs() uint64 {
@@ -3656,6 +3849,7 @@ type SessionReply struct {
 	//	*SessionReply_Commit
 	//	*SessionReply_GetAll
 	//	*SessionReply_Redis
+	//	*SessionReply_Snapshot
 	Response isSessionReply_Response `protobuf_oneof:"response"`
 	// The node uses nearly all its CPU, so other replicas should coordinate a part of the requests.
 	Busy bool `protobuf:"varint,16,opt,name=busy,proto3" json:"busy,omitempty"`
@@ -3669,7 +3863,7 @@ type SessionReply struct {
 
 func (x *SessionReply) Reset() {
 	*x = SessionReply{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +3875,7 @@ func (x *SessionReply) String() string {
 func (*SessionReply) ProtoMessage() {}
 
 func (x *SessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +3888,7 @@ func (x *SessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReply.ProtoReflect.Descriptor instead.
 func (*SessionReply) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{39}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SessionReply) GetId() uint64 {
@@ -3844,6 +4038,15 @@ func (x *SessionReply) GetRedis() *RedisResponse {
 	return nil
 }
 
+func (x *SessionReply) GetSnapshot() *SnapshotResponse {
+	if x != nil {
+		if x, ok := x.Response.(*SessionReply_Snapshot); ok {
+			return x.Snapshot
+		}
+	}
+	return nil
+}
+
 func (x *SessionReply) GetBusy() bool {
 	if x != nil {
 		return x.Busy
@@ -3925,6 +4128,10 @@ type SessionReply_Redis struct {
 	Redis *RedisResponse `protobuf:"bytes,17,opt,name=redis,proto3,oneof"`
 }
 
+type SessionReply_Snapshot struct {
+	Snapshot *SnapshotResponse `protobuf:"bytes,20,opt,name=snapshot,proto3,oneof"`
+}
+
 func (*SessionReply_Put) isSessionReply_Response() {}
 
 func (*SessionReply_Get) isSessionReply_Response() {}
@@ -3953,6 +4160,8 @@ func (*SessionReply_GetAll) isSessionReply_Response() {}
 
 func (*SessionReply_Redis) isSessionReply_Response() {}
 
+func (*SessionReply_Snapshot) isSessionReply_Response() {}
+
 type SessionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Calls         []*SessionCall         `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
@@ -3962,7 +4171,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3974,7 +4183,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3987,7 +4196,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{40}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SessionRequest) GetCalls() []*SessionCall {
@@ -4006,7 +4215,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4018,7 +4227,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4031,7 +4240,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{41}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SessionResponse) GetReplies() []*SessionReply {
@@ -4096,7 +4305,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05since\x18\f \x01(\x06R\x05since\x12\x14\n" +
 	"\x05again\x18\r \x01(\bR\x05again\">\n" +
 	"\vPutResponse\x12/\n" +
-	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\xbe\x02\n" +
+	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\"\xda\x02\n" +
 	"\n" +
 	"GetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x10\n" +
@@ -4112,7 +4321,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05trace\x18\b \x01(\bR\x05trace\x12\x18\n" +
 	"\areplica\x18\t \x01(\tR\areplica\x12\x10\n" +
 	"\x03raw\x18\n" +
-	" \x01(\bR\x03raw\"\x8e\x01\n" +
+	" \x01(\bR\x03raw\x12\x1a\n" +
+	"\bsnapshot\x18\v \x01(\x06R\bsnapshot\"\x8e\x01\n" +
 	"\vGetResponse\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\bR\x05found\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\"\n" +
@@ -4222,16 +4432,25 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\fnamespace_id\x18\t \x01(\rR\vnamespaceId\"[\n" +
 	"\x0eCommitResponse\x12/\n" +
 	"\areceipt\x18\x01 \x01(\v2\x15.kvasir.kv.v1.ReceiptR\areceipt\x12\x18\n" +
-	"\anumbers\x18\x02 \x03(\x12R\anumbers\"\xa2\x01\n" +
+	"\anumbers\x18\x02 \x03(\x12R\anumbers\"\xbe\x01\n" +
 	"\rGetAllRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\fR\x04keys\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x10\n" +
 	"\x03raw\x18\x05 \x01(\bR\x03raw\x12!\n" +
-	"\fnamespace_id\x18\x06 \x01(\rR\vnamespaceId\"C\n" +
+	"\fnamespace_id\x18\x06 \x01(\rR\vnamespaceId\x12\x1a\n" +
+	"\bsnapshot\x18\a \x01(\x06R\bsnapshot\"C\n" +
 	"\x0eGetAllResponse\x121\n" +
-	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\xff\x03\n" +
+	"\x06values\x18\x01 \x03(\v2\x19.kvasir.kv.v1.GetResponseR\x06values\"\x90\x01\n" +
+	"\x0fSnapshotRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\x06R\bsnapshot\x12\x17\n" +
+	"\akeep_ms\x18\x03 \x01(\x04R\x06keepMs\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\x06R\x05token\x12\x14\n" +
+	"\x05epoch\x18\x05 \x01(\x06R\x05epoch\".\n" +
+	"\x10SnapshotResponse\x12\x1a\n" +
+	"\bsnapshot\x18\x01 \x01(\x06R\bsnapshot\"\xc0\x04\n" +
 	"\vScanRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -4253,7 +4472,9 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x03raw\x18\x0e \x01(\bR\x03raw\x12\x16\n" +
 	"\x06labels\x18\x0f \x01(\bR\x06labels\x122\n" +
 	"\bfallback\x18\x10 \x01(\x0e2\x16.kvasir.kv.v1.FallbackR\bfallback\x12\x1b\n" +
-	"\tby_vnodes\x18\x11 \x01(\bR\bbyVnodes\"\x9d\x01\n" +
+	"\tby_vnodes\x18\x11 \x01(\bR\bbyVnodes\x12\x1a\n" +
+	"\bsnapshot\x18\x12 \x01(\x06R\bsnapshot\x12#\n" +
+	"\rtake_snapshot\x18\x13 \x01(\bR\ftakeSnapshot\"\x9d\x01\n" +
 	"\n" +
 	"ScanRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
@@ -4267,17 +4488,19 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\"'\n" +
 	"\x0fRestoreResponse\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\"{\n" +
+	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\"\x97\x01\n" +
 	"\fScanResponse\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.kvasir.kv.v1.ScanRecordR\arecords\x12!\n" +
 	"\fresume_token\x18\x02 \x01(\fR\vresumeToken\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x06R\x05epoch\"\xa4\x01\n" +
+	"\x05epoch\x18\x03 \x01(\x06R\x05epoch\x12\x1a\n" +
+	"\bsnapshot\x18\x04 \x01(\x06R\bsnapshot\"\xc0\x01\n" +
 	"\fRedisRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x126\n" +
 	"\bcommands\x18\x02 \x03(\v2\x1a.kvasir.kv.v1.RedisCommandR\bcommands\x12\x16\n" +
 	"\x06writes\x18\x03 \x01(\bR\x06writes\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12\x10\n" +
-	"\x03key\x18\x05 \x01(\fR\x03key\"$\n" +
+	"\x03key\x18\x05 \x01(\fR\x03key\x12\x1a\n" +
+	"\bsnapshot\x18\x06 \x01(\x06R\bsnapshot\"$\n" +
 	"\fRedisCommand\x12\x14\n" +
 	"\x05words\x18\x01 \x03(\fR\x05words\"%\n" +
 	"\rRedisResponse\x12\x14\n" +
@@ -4317,7 +4540,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\await_ms\x18\x02 \x01(\rR\x06waitMs\"]\n" +
 	"\rTraceResponse\x120\n" +
 	"\x06events\x18\x01 \x03(\v2\x18.kvasir.kv.v1.TraceEventR\x06events\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xf1\x06\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xae\a\n" +
 	"\vSessionCall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -4335,7 +4558,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\arestore\x18\x0e \x01(\v2\x1c.kvasir.kv.v1.RestoreRequestH\x00R\arestore\x125\n" +
 	"\x06commit\x18\x0f \x01(\v2\x1b.kvasir.kv.v1.CommitRequestH\x00R\x06commit\x126\n" +
 	"\aget_all\x18\x10 \x01(\v2\x1b.kvasir.kv.v1.GetAllRequestH\x00R\x06getAll\x122\n" +
-	"\x05redis\x18\x11 \x01(\v2\x1a.kvasir.kv.v1.RedisRequestH\x00R\x05redis\x12\x1e\n" +
+	"\x05redis\x18\x11 \x01(\v2\x1a.kvasir.kv.v1.RedisRequestH\x00R\x05redis\x12;\n" +
+	"\bsnapshot\x18\x13 \x01(\v2\x1d.kvasir.kv.v1.SnapshotRequestH\x00R\bsnapshot\x12\x1e\n" +
 	"\vstart_by_ms\x18\n" +
 	" \x01(\x04R\tstartByMs\x12\x1f\n" +
 	"\vwants_times\x18\x12 \x01(\bR\n" +
@@ -4346,7 +4570,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\fPingResponse\x12\x17\n" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12\x1b\n" +
-	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\"\x95\a\n" +
+	"\tuptime_ms\x18\x03 \x01(\x04R\buptimeMs\"\xd3\a\n" +
 	"\fSessionReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
 	"\x05error\x18\x02 \x01(\v2\x13.kvasir.kv.v1.ErrorR\x05error\x12-\n" +
@@ -4364,7 +4588,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\arestore\x18\r \x01(\v2\x1d.kvasir.kv.v1.RestoreResponseH\x00R\arestore\x126\n" +
 	"\x06commit\x18\x0e \x01(\v2\x1c.kvasir.kv.v1.CommitResponseH\x00R\x06commit\x127\n" +
 	"\aget_all\x18\x0f \x01(\v2\x1c.kvasir.kv.v1.GetAllResponseH\x00R\x06getAll\x123\n" +
-	"\x05redis\x18\x11 \x01(\v2\x1b.kvasir.kv.v1.RedisResponseH\x00R\x05redis\x12\x12\n" +
+	"\x05redis\x18\x11 \x01(\v2\x1b.kvasir.kv.v1.RedisResponseH\x00R\x05redis\x12<\n" +
+	"\bsnapshot\x18\x14 \x01(\v2\x1e.kvasir.kv.v1.SnapshotResponseH\x00R\bsnapshot\x12\x12\n" +
 	"\x04busy\x18\x10 \x01(\bR\x04busy\x12\x19\n" +
 	"\bspent_us\x18\x12 \x03(\x04R\aspentUs\x12\x18\n" +
 	"\aslowest\x18\x13 \x01(\x04R\aslowestB\n" +
@@ -4388,7 +4613,7 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\bFallback\x12\x18\n" +
 	"\x14FALLBACK_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11FALLBACK_COMPLETE\x10\x01\x12\x16\n" +
-	"\x12FALLBACK_REACHABLE\x10\x022\xc3\a\n" +
+	"\x12FALLBACK_REACHABLE\x10\x022\x8e\b\n" +
 	"\tKVService\x12:\n" +
 	"\x03Put\x12\x18.kvasir.kv.v1.PutRequest\x1a\x19.kvasir.kv.v1.PutResponse\x12:\n" +
 	"\x03Get\x12\x18.kvasir.kv.v1.GetRequest\x1a\x19.kvasir.kv.v1.GetResponse\x12C\n" +
@@ -4399,7 +4624,8 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\x05Batch\x12\x1a.kvasir.kv.v1.BatchRequest\x1a\x1b.kvasir.kv.v1.BatchResponse\x12C\n" +
 	"\x06Commit\x12\x1b.kvasir.kv.v1.CommitRequest\x1a\x1c.kvasir.kv.v1.CommitResponse\x12C\n" +
 	"\x06GetAll\x12\x1b.kvasir.kv.v1.GetAllRequest\x1a\x1c.kvasir.kv.v1.GetAllResponse\x12=\n" +
-	"\x04Scan\x12\x19.kvasir.kv.v1.ScanRequest\x1a\x1a.kvasir.kv.v1.ScanResponse\x12F\n" +
+	"\x04Scan\x12\x19.kvasir.kv.v1.ScanRequest\x1a\x1a.kvasir.kv.v1.ScanResponse\x12I\n" +
+	"\bSnapshot\x12\x1d.kvasir.kv.v1.SnapshotRequest\x1a\x1e.kvasir.kv.v1.SnapshotResponse\x12F\n" +
 	"\aRestore\x12\x1c.kvasir.kv.v1.RestoreRequest\x1a\x1d.kvasir.kv.v1.RestoreResponse\x12@\n" +
 	"\x05Redis\x12\x1a.kvasir.kv.v1.RedisRequest\x1a\x1b.kvasir.kv.v1.RedisResponse\x12@\n" +
 	"\x05Trace\x12\x1a.kvasir.kv.v1.TraceRequest\x1a\x1b.kvasir.kv.v1.TraceResponse\x12J\n" +
@@ -4418,7 +4644,7 @@ func file_kvasir_kv_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_kv_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(ReadRepair)(0),           // 0: kvasir.kv.v1.ReadRepair
 	(Strength)(0),             // 1: kvasir.kv.v1.Strength
@@ -4449,24 +4675,26 @@ var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(*CommitResponse)(nil),    // 26: kvasir.kv.v1.CommitResponse
 	(*GetAllRequest)(nil),     // 27: kvasir.kv.v1.GetAllRequest
 	(*GetAllResponse)(nil),    // 28: kvasir.kv.v1.GetAllResponse
-	(*ScanRequest)(nil),       // 29: kvasir.kv.v1.ScanRequest
-	(*ScanRecord)(nil),        // 30: kvasir.kv.v1.ScanRecord
-	(*RestoreRequest)(nil),    // 31: kvasir.kv.v1.RestoreRequest
-	(*RestoreResponse)(nil),   // 32: kvasir.kv.v1.RestoreResponse
-	(*ScanResponse)(nil),      // 33: kvasir.kv.v1.ScanResponse
-	(*RedisRequest)(nil),      // 34: kvasir.kv.v1.RedisRequest
-	(*RedisCommand)(nil),      // 35: kvasir.kv.v1.RedisCommand
-	(*RedisResponse)(nil),     // 36: kvasir.kv.v1.RedisResponse
-	(*TraceEvent)(nil),        // 37: kvasir.kv.v1.TraceEvent
-	(*TraceRequest)(nil),      // 38: kvasir.kv.v1.TraceRequest
-	(*TraceResponse)(nil),     // 39: kvasir.kv.v1.TraceResponse
-	(*SessionCall)(nil),       // 40: kvasir.kv.v1.SessionCall
-	(*PingRequest)(nil),       // 41: kvasir.kv.v1.PingRequest
-	(*PingResponse)(nil),      // 42: kvasir.kv.v1.PingResponse
-	(*SessionReply)(nil),      // 43: kvasir.kv.v1.SessionReply
-	(*SessionRequest)(nil),    // 44: kvasir.kv.v1.SessionRequest
-	(*SessionResponse)(nil),   // 45: kvasir.kv.v1.SessionResponse
-	(*Error)(nil),             // 46: kvasir.kv.v1.Error
+	(*SnapshotRequest)(nil),   // 29: kvasir.kv.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),  // 30: kvasir.kv.v1.SnapshotResponse
+	(*ScanRequest)(nil),       // 31: kvasir.kv.v1.ScanRequest
+	(*ScanRecord)(nil),        // 32: kvasir.kv.v1.ScanRecord
+	(*RestoreRequest)(nil),    // 33: kvasir.kv.v1.RestoreRequest
+	(*RestoreResponse)(nil),   // 34: kvasir.kv.v1.RestoreResponse
+	(*ScanResponse)(nil),      // 35: kvasir.kv.v1.ScanResponse
+	(*RedisRequest)(nil),      // 36: kvasir.kv.v1.RedisRequest
+	(*RedisCommand)(nil),      // 37: kvasir.kv.v1.RedisCommand
+	(*RedisResponse)(nil),     // 38: kvasir.kv.v1.RedisResponse
+	(*TraceEvent)(nil),        // 39: kvasir.kv.v1.TraceEvent
+	(*TraceRequest)(nil),      // 40: kvasir.kv.v1.TraceRequest
+	(*TraceResponse)(nil),     // 41: kvasir.kv.v1.TraceResponse
+	(*SessionCall)(nil),       // 42: kvasir.kv.v1.SessionCall
+	(*PingRequest)(nil),       // 43: kvasir.kv.v1.PingRequest
+	(*PingResponse)(nil),      // 44: kvasir.kv.v1.PingResponse
+	(*SessionReply)(nil),      // 45: kvasir.kv.v1.SessionReply
+	(*SessionRequest)(nil),    // 46: kvasir.kv.v1.SessionRequest
+	(*SessionResponse)(nil),   // 47: kvasir.kv.v1.SessionResponse
+	(*Error)(nil),             // 48: kvasir.kv.v1.Error
 }
 var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	1,  // 0: kvasir.kv.v1.Receipt.strength:type_name -> kvasir.kv.v1.Strength
@@ -4496,7 +4724,7 @@ var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	6,  // 24: kvasir.kv.v1.BatchOperation.condition:type_name -> kvasir.kv.v1.Condition
 	8,  // 25: kvasir.kv.v1.BatchOperation.attempt:type_name -> kvasir.kv.v1.Attempt
 	21, // 26: kvasir.kv.v1.BatchRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
-	46, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
+	48, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
 	4,  // 28: kvasir.kv.v1.BatchResult.version:type_name -> kvasir.kv.v1.Version
 	23, // 29: kvasir.kv.v1.BatchResponse.results:type_name -> kvasir.kv.v1.BatchResult
 	21, // 30: kvasir.kv.v1.CommitRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
@@ -4506,75 +4734,79 @@ var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	0,  // 34: kvasir.kv.v1.ScanRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
 	2,  // 35: kvasir.kv.v1.ScanRequest.fallback:type_name -> kvasir.kv.v1.Fallback
 	4,  // 36: kvasir.kv.v1.ScanRecord.version:type_name -> kvasir.kv.v1.Version
-	30, // 37: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
-	30, // 38: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
-	35, // 39: kvasir.kv.v1.RedisRequest.commands:type_name -> kvasir.kv.v1.RedisCommand
+	32, // 37: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
+	32, // 38: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
+	37, // 39: kvasir.kv.v1.RedisRequest.commands:type_name -> kvasir.kv.v1.RedisCommand
 	3,  // 40: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
-	37, // 41: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
+	39, // 41: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
 	9,  // 42: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
 	11, // 43: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
 	13, // 44: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
 	22, // 45: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
-	29, // 46: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
-	38, // 47: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
-	41, // 48: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
+	31, // 46: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
+	40, // 47: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
+	43, // 48: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
 	15, // 49: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
 	17, // 50: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
 	19, // 51: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
-	31, // 52: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
+	33, // 52: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
 	25, // 53: kvasir.kv.v1.SessionCall.commit:type_name -> kvasir.kv.v1.CommitRequest
 	27, // 54: kvasir.kv.v1.SessionCall.get_all:type_name -> kvasir.kv.v1.GetAllRequest
-	34, // 55: kvasir.kv.v1.SessionCall.redis:type_name -> kvasir.kv.v1.RedisRequest
-	46, // 56: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
-	10, // 57: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
-	12, // 58: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
-	14, // 59: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
-	24, // 60: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
-	33, // 61: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
-	39, // 62: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
-	42, // 63: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
-	16, // 64: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
-	18, // 65: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
-	20, // 66: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
-	32, // 67: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
-	26, // 68: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
-	28, // 69: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
-	36, // 70: kvasir.kv.v1.SessionReply.redis:type_name -> kvasir.kv.v1.RedisResponse
-	40, // 71: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
-	43, // 72: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
-	9,  // 73: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
-	11, // 74: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
-	13, // 75: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
-	15, // 76: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
-	17, // 77: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
-	19, // 78: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
-	22, // 79: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
-	25, // 80: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
-	27, // 81: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
-	29, // 82: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
-	31, // 83: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
-	34, // 84: kvasir.kv.v1.KVService.Redis:input_type -> kvasir.kv.v1.RedisRequest
-	38, // 85: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
-	44, // 86: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
-	10, // 87: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
-	12, // 88: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
-	14, // 89: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
-	16, // 90: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
-	18, // 91: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
-	20, // 92: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
-	24, // 93: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
-	26, // 94: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
-	28, // 95: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
-	33, // 96: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
-	32, // 97: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
-	36, // 98: kvasir.kv.v1.KVService.Redis:output_type -> kvasir.kv.v1.RedisResponse
-	39, // 99: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
-	45, // 100: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
-	87, // [87:101] is the sub-list for method output_type
-	73, // [73:87] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	36, // 55: kvasir.kv.v1.SessionCall.redis:type_name -> kvasir.kv.v1.RedisRequest
+	29, // 56: kvasir.kv.v1.SessionCall.snapshot:type_name -> kvasir.kv.v1.SnapshotRequest
+	48, // 57: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
+	10, // 58: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
+	12, // 59: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
+	14, // 60: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
+	24, // 61: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
+	35, // 62: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
+	41, // 63: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
+	44, // 64: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
+	16, // 65: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
+	18, // 66: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
+	20, // 67: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
+	34, // 68: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
+	26, // 69: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
+	28, // 70: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
+	38, // 71: kvasir.kv.v1.SessionReply.redis:type_name -> kvasir.kv.v1.RedisResponse
+	30, // 72: kvasir.kv.v1.SessionReply.snapshot:type_name -> kvasir.kv.v1.SnapshotResponse
+	42, // 73: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
+	45, // 74: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
+	9,  // 75: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
+	11, // 76: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
+	13, // 77: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
+	15, // 78: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
+	17, // 79: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
+	19, // 80: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
+	22, // 81: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
+	25, // 82: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
+	27, // 83: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
+	31, // 84: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
+	29, // 85: kvasir.kv.v1.KVService.Snapshot:input_type -> kvasir.kv.v1.SnapshotRequest
+	33, // 86: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
+	36, // 87: kvasir.kv.v1.KVService.Redis:input_type -> kvasir.kv.v1.RedisRequest
+	40, // 88: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
+	46, // 89: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
+	10, // 90: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
+	12, // 91: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
+	14, // 92: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
+	16, // 93: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
+	18, // 94: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
+	20, // 95: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
+	24, // 96: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
+	26, // 97: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
+	28, // 98: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
+	35, // 99: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
+	30, // 100: kvasir.kv.v1.KVService.Snapshot:output_type -> kvasir.kv.v1.SnapshotResponse
+	34, // 101: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
+	38, // 102: kvasir.kv.v1.KVService.Redis:output_type -> kvasir.kv.v1.RedisResponse
+	41, // 103: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
+	47, // 104: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
+	90, // [90:105] is the sub-list for method output_type
+	75, // [75:90] is the sub-list for method input_type
+	75, // [75:75] is the sub-list for extension type_name
+	75, // [75:75] is the sub-list for extension extendee
+	0,  // [0:75] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_kv_v1_kv_proto_init() }
@@ -4590,7 +4822,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*Condition_Unchanged)(nil),
 	}
 	file_kvasir_kv_v1_kv_proto_msgTypes[17].OneofWrappers = []any{}
-	file_kvasir_kv_v1_kv_proto_msgTypes[36].OneofWrappers = []any{
+	file_kvasir_kv_v1_kv_proto_msgTypes[38].OneofWrappers = []any{
 		(*SessionCall_Put)(nil),
 		(*SessionCall_Get)(nil),
 		(*SessionCall_Delete)(nil),
@@ -4605,8 +4837,9 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*SessionCall_Commit)(nil),
 		(*SessionCall_GetAll)(nil),
 		(*SessionCall_Redis)(nil),
+		(*SessionCall_Snapshot)(nil),
 	}
-	file_kvasir_kv_v1_kv_proto_msgTypes[39].OneofWrappers = []any{
+	file_kvasir_kv_v1_kv_proto_msgTypes[41].OneofWrappers = []any{
 		(*SessionReply_Put)(nil),
 		(*SessionReply_Get)(nil),
 		(*SessionReply_Delete)(nil),
@@ -4621,6 +4854,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*SessionReply_Commit)(nil),
 		(*SessionReply_GetAll)(nil),
 		(*SessionReply_Redis)(nil),
+		(*SessionReply_Snapshot)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4628,7 +4862,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_kv_v1_kv_proto_rawDesc), len(file_kvasir_kv_v1_kv_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   42,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

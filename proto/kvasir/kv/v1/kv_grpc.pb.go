@@ -29,6 +29,7 @@ const (
 	KVService_Commit_FullMethodName    = "/kvasir.kv.v1.KVService/Commit"
 	KVService_GetAll_FullMethodName    = "/kvasir.kv.v1.KVService/GetAll"
 	KVService_Scan_FullMethodName      = "/kvasir.kv.v1.KVService/Scan"
+	KVService_Snapshot_FullMethodName  = "/kvasir.kv.v1.KVService/Snapshot"
 	KVService_Restore_FullMethodName   = "/kvasir.kv.v1.KVService/Restore"
 	KVService_Redis_FullMethodName     = "/kvasir.kv.v1.KVService/Redis"
 	KVService_Trace_FullMethodName     = "/kvasir.kv.v1.KVService/Trace"
@@ -69,8 +70,12 @@ type KVServiceClient interface {
 	// GetAll reads several keys as they were at one moment. Only conditional namespaces support it.
 	GetAll(ctx context.Context, in *GetAllRequest, opts ...grpc.CallOption) (*GetAllResponse, error)
 	// Scan returns one page of a namespace's records in the order of their keys. Each record is as
-	// new as one that Get returns during the scan, but the records are no snapshot of one moment.
+	// new as one that Get returns during the scan. The pages show one state only if they are read from
+	// a snapshot: see ScanRequest.take_snapshot.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (*ScanResponse, error)
+	// Snapshot takes a snapshot of a conditional namespace: one state, with whole transactions and
+	// every write that was acknowledged before. Reads can name its timestamp while it is kept.
+	Snapshot(ctx context.Context, in *SnapshotRequest, opts ...grpc.CallOption) (*SnapshotResponse, error)
 	// Restore stores records of a backup with the versions that they had. A newer record of a key, a
 	// deletion included, remains, so the namespace should be new.
 	Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (*RestoreResponse, error)
@@ -193,6 +198,16 @@ func (c *kVServiceClient) Scan(ctx context.Context, in *ScanRequest, opts ...grp
 	return out, nil
 }
 
+func (c *kVServiceClient) Snapshot(ctx context.Context, in *SnapshotRequest, opts ...grpc.CallOption) (*SnapshotResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SnapshotResponse)
+	err := c.cc.Invoke(ctx, KVService_Snapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kVServiceClient) Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (*RestoreResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RestoreResponse)
@@ -270,8 +285,12 @@ type KVServiceServer interface {
 	// GetAll reads several keys as they were at one moment. Only conditional namespaces support it.
 	GetAll(context.Context, *GetAllRequest) (*GetAllResponse, error)
 	// Scan returns one page of a namespace's records in the order of their keys. Each record is as
-	// new as one that Get returns during the scan, but the records are no snapshot of one moment.
+	// new as one that Get returns during the scan. The pages show one state only if they are read from
+	// a snapshot: see ScanRequest.take_snapshot.
 	Scan(context.Context, *ScanRequest) (*ScanResponse, error)
+	// Snapshot takes a snapshot of a conditional namespace: one state, with whole transactions and
+	// every write that was acknowledged before. Reads can name its timestamp while it is kept.
+	Snapshot(context.Context, *SnapshotRequest) (*SnapshotResponse, error)
 	// Restore stores records of a backup with the versions that they had. A newer record of a key, a
 	// deletion included, remains, so the namespace should be new.
 	Restore(context.Context, *RestoreRequest) (*RestoreResponse, error)
@@ -323,6 +342,9 @@ func (UnimplementedKVServiceServer) GetAll(context.Context, *GetAllRequest) (*Ge
 }
 func (UnimplementedKVServiceServer) Scan(context.Context, *ScanRequest) (*ScanResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Scan not implemented")
+}
+func (UnimplementedKVServiceServer) Snapshot(context.Context, *SnapshotRequest) (*SnapshotResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Snapshot not implemented")
 }
 func (UnimplementedKVServiceServer) Restore(context.Context, *RestoreRequest) (*RestoreResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Restore not implemented")
@@ -537,6 +559,24 @@ func _KVService_Scan_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KVService_Snapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServiceServer).Snapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KVService_Snapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServiceServer).Snapshot(ctx, req.(*SnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _KVService_Restore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RestoreRequest)
 	if err := dec(in); err != nil {
@@ -644,6 +684,10 @@ var KVService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Scan",
 			Handler:    _KVService_Scan_Handler,
+		},
+		{
+			MethodName: "Snapshot",
+			Handler:    _KVService_Snapshot_Handler,
 		},
 		{
 			MethodName: "Restore",

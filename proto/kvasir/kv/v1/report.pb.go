@@ -36,6 +36,12 @@ const (
 	// The field exists, even if it is null.
 	ReportComparison_REPORT_COMPARISON_EXISTS  ReportComparison = 9
 	ReportComparison_REPORT_COMPARISON_MISSING ReportComparison = 10
+	// All operands hold.
+	ReportComparison_REPORT_COMPARISON_ALL ReportComparison = 11
+	// At least one operand holds.
+	ReportComparison_REPORT_COMPARISON_ANY ReportComparison = 12
+	// The one operand does not hold.
+	ReportComparison_REPORT_COMPARISON_NOT ReportComparison = 13
 )
 
 // Enum value maps for ReportComparison.
@@ -52,6 +58,9 @@ var (
 		8:  "REPORT_COMPARISON_PREFIX",
 		9:  "REPORT_COMPARISON_EXISTS",
 		10: "REPORT_COMPARISON_MISSING",
+		11: "REPORT_COMPARISON_ALL",
+		12: "REPORT_COMPARISON_ANY",
+		13: "REPORT_COMPARISON_NOT",
 	}
 	ReportComparison_value = map[string]int32{
 		"REPORT_COMPARISON_UNSPECIFIED": 0,
@@ -65,6 +74,9 @@ var (
 		"REPORT_COMPARISON_PREFIX":      8,
 		"REPORT_COMPARISON_EXISTS":      9,
 		"REPORT_COMPARISON_MISSING":     10,
+		"REPORT_COMPARISON_ALL":         11,
+		"REPORT_COMPARISON_ANY":         12,
+		"REPORT_COMPARISON_NOT":         13,
 	}
 )
 
@@ -231,8 +243,13 @@ type ReportRequest struct {
 	// Allows copies that are not in sync to answer, if they have every write that was acknowledged
 	// this long before the request.
 	MaxStalenessMs uint64 `protobuf:"varint,5,opt,name=max_staleness_ms,json=maxStalenessMs,proto3" json:"max_staleness_ms,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Read the snapshot with this timestamp: see KVService.Snapshot. Without it, the report of a
+	// conditional namespace takes a new one. If that fails, only max_staleness_ms lets it continue.
+	Snapshot uint64 `protobuf:"fixed64,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// Take no snapshot. The report may then have parts of transactions.
+	NoSnapshot    bool `protobuf:"varint,7,opt,name=no_snapshot,json=noSnapshot,proto3" json:"no_snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReportRequest) Reset() {
@@ -298,6 +315,20 @@ func (x *ReportRequest) GetMaxStalenessMs() uint64 {
 		return x.MaxStalenessMs
 	}
 	return 0
+}
+
+func (x *ReportRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *ReportRequest) GetNoSnapshot() bool {
+	if x != nil {
+		return x.NoSnapshot
+	}
+	return false
 }
 
 type ReportResponse struct {
@@ -390,12 +421,16 @@ type ReportSnapshot struct {
 	Epoch uint64                 `protobuf:"fixed64,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// When the snapshot was taken, in milliseconds since 1970 by the node's clock.
 	TakenAtMs uint64 `protobuf:"varint,3,opt,name=taken_at_ms,json=takenAtMs,proto3" json:"taken_at_ms,omitempty"`
-	// All copies were in sync: the snapshot has every write that was acknowledged before the request.
+	// The answer is exact: it has every write that was acknowledged before the request, and only whole
+	// transactions.
 	InSync bool `protobuf:"varint,4,opt,name=in_sync,json=inSync,proto3" json:"in_sync,omitempty"`
 	// If not in sync: the snapshot has every write that was acknowledged this long before the
 	// request.
-	StalenessMs   uint64 `protobuf:"varint,5,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
-	Vnodes        uint32 `protobuf:"varint,6,opt,name=vnodes,proto3" json:"vnodes,omitempty"`
+	StalenessMs uint64 `protobuf:"varint,5,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
+	Vnodes      uint32 `protobuf:"varint,6,opt,name=vnodes,proto3" json:"vnodes,omitempty"`
+	// The timestamp of the snapshot of a conditional namespace, which the other nodes of the report
+	// have to be asked for. If it is 0, the report may have parts of transactions.
+	Timestamp     uint64 `protobuf:"fixed64,7,opt,name=timestamp,proto3" json:"timestamp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -472,6 +507,13 @@ func (x *ReportSnapshot) GetVnodes() uint32 {
 	return 0
 }
 
+func (x *ReportSnapshot) GetTimestamp() uint64 {
+	if x != nil {
+		return x.Timestamp
+	}
+	return 0
+}
+
 // ReportQuery asks for the records of a namespace, or for figures drawn from them.
 //
 // Fields of a record are named:
@@ -484,6 +526,9 @@ func (x *ReportSnapshot) GetVnodes() uint32 {
 //
 // Any other name is a path into the value read as JSON, in gjson's syntax:
 // "balance", "address.city", "tags.0". A value that is not JSON has no such field.
+//
+// hour(FIELD), day(FIELD), month(FIELD) and year(FIELD) are fields, too. They are texts such as
+// "2026-01-31T12:00+01:00", "2026-01-31", "2026-01" and "2026", or "(no time)".
 type ReportQuery struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Prefix []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
@@ -497,7 +542,10 @@ type ReportQuery struct {
 	//
 	//	*ReportQuery_Rows
 	//	*ReportQuery_Aggregate
-	What          isReportQuery_What `protobuf_oneof:"what"`
+	What isReportQuery_What `protobuf_oneof:"what"`
+	// The time zone of hours, days, months and years, and of times that name none: a name such as
+	// Europe/Berlin, or a difference to UTC such as +02:00. Empty means UTC.
+	TimeZone      string `protobuf:"bytes,7,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -585,6 +633,13 @@ func (x *ReportQuery) GetAggregate() *ReportAggregate {
 	return nil
 }
 
+func (x *ReportQuery) GetTimeZone() string {
+	if x != nil {
+		return x.TimeZone
+	}
+	return ""
+}
+
 type isReportQuery_What interface {
 	isReportQuery_What()
 }
@@ -610,10 +665,12 @@ type ReportCondition struct {
 	Field      string                 `protobuf:"bytes,1,opt,name=field,proto3" json:"field,omitempty"`
 	Comparison ReportComparison       `protobuf:"varint,2,opt,name=comparison,proto3,enum=kvasir.kv.v1.ReportComparison" json:"comparison,omitempty"`
 	// A number, true, false, null or text. For @written and @expires: milliseconds since 1970, or a
-	// time in RFC 3339. Empty for EXISTS and MISSING.
+	// date or time in ISO 8601. Empty for EXISTS and MISSING.
 	Literal []byte `protobuf:"bytes,3,opt,name=literal,proto3" json:"literal,omitempty"`
 	// The literal is text even if it looks like a number, true, false or null.
-	Quoted        bool `protobuf:"varint,4,opt,name=quoted,proto3" json:"quoted,omitempty"`
+	Quoted bool `protobuf:"varint,4,opt,name=quoted,proto3" json:"quoted,omitempty"`
+	// Only for ALL, ANY and NOT, which have no field and no literal.
+	Operands      []*ReportCondition `protobuf:"bytes,5,rep,name=operands,proto3" json:"operands,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -674,6 +731,13 @@ func (x *ReportCondition) GetQuoted() bool {
 		return x.Quoted
 	}
 	return false
+}
+
+func (x *ReportCondition) GetOperands() []*ReportCondition {
+	if x != nil {
+		return x.Operands
+	}
+	return nil
 }
 
 // ReportRows asks for the records themselves, in the order of their keys.
@@ -1207,39 +1271,45 @@ var File_kvasir_kv_v1_report_proto protoreflect.FileDescriptor
 
 const file_kvasir_kv_v1_report_proto_rawDesc = "" +
 	"\n" +
-	"\x19kvasir/kv/v1/report.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xb6\x01\n" +
+	"\x19kvasir/kv/v1/report.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xf3\x01\n" +
 	"\rReportRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12/\n" +
 	"\x05query\x18\x02 \x01(\v2\x19.kvasir.kv.v1.ReportQueryR\x05query\x12\x16\n" +
 	"\x06vnodes\x18\x03 \x03(\rR\x06vnodes\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x06R\x05epoch\x12(\n" +
-	"\x10max_staleness_ms\x18\x05 \x01(\x04R\x0emaxStalenessMs\"\x84\x01\n" +
+	"\x10max_staleness_ms\x18\x05 \x01(\x04R\x0emaxStalenessMs\x12\x1a\n" +
+	"\bsnapshot\x18\x06 \x01(\x06R\bsnapshot\x12\x1f\n" +
+	"\vno_snapshot\x18\a \x01(\bR\n" +
+	"noSnapshot\"\x84\x01\n" +
 	"\x0eReportResponse\x12:\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x1c.kvasir.kv.v1.ReportSnapshotH\x00R\bsnapshot\x12.\n" +
 	"\x04page\x18\x02 \x01(\v2\x18.kvasir.kv.v1.ReportPageH\x00R\x04pageB\x06\n" +
-	"\x04part\"\xae\x01\n" +
+	"\x04part\"\xcc\x01\n" +
 	"\x0eReportSnapshot\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12\x1e\n" +
 	"\vtaken_at_ms\x18\x03 \x01(\x04R\ttakenAtMs\x12\x17\n" +
 	"\ain_sync\x18\x04 \x01(\bR\x06inSync\x12!\n" +
 	"\fstaleness_ms\x18\x05 \x01(\x04R\vstalenessMs\x12\x16\n" +
-	"\x06vnodes\x18\x06 \x01(\rR\x06vnodes\"\xf9\x01\n" +
+	"\x06vnodes\x18\x06 \x01(\rR\x06vnodes\x12\x1c\n" +
+	"\ttimestamp\x18\a \x01(\x06R\ttimestamp\"\x96\x02\n" +
 	"\vReportQuery\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x03 \x01(\fR\x03end\x123\n" +
 	"\x05where\x18\x04 \x03(\v2\x1d.kvasir.kv.v1.ReportConditionR\x05where\x12.\n" +
 	"\x04rows\x18\x05 \x01(\v2\x18.kvasir.kv.v1.ReportRowsH\x00R\x04rows\x12=\n" +
-	"\taggregate\x18\x06 \x01(\v2\x1d.kvasir.kv.v1.ReportAggregateH\x00R\taggregateB\x06\n" +
-	"\x04what\"\x99\x01\n" +
+	"\taggregate\x18\x06 \x01(\v2\x1d.kvasir.kv.v1.ReportAggregateH\x00R\taggregate\x12\x1b\n" +
+	"\ttime_zone\x18\a \x01(\tR\btimeZoneB\x06\n" +
+	"\x04what\"\xd4\x01\n" +
 	"\x0fReportCondition\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12>\n" +
 	"\n" +
 	"comparison\x18\x02 \x01(\x0e2\x1e.kvasir.kv.v1.ReportComparisonR\n" +
 	"comparison\x12\x18\n" +
 	"\aliteral\x18\x03 \x01(\fR\aliteral\x12\x16\n" +
-	"\x06quoted\x18\x04 \x01(\bR\x06quoted\"W\n" +
+	"\x06quoted\x18\x04 \x01(\bR\x06quoted\x129\n" +
+	"\boperands\x18\x05 \x03(\v2\x1d.kvasir.kv.v1.ReportConditionR\boperands\"W\n" +
 	"\n" +
 	"ReportRows\x12\x1b\n" +
 	"\tkeys_only\x18\x01 \x01(\bR\bkeysOnly\x12\x14\n" +
@@ -1291,7 +1361,7 @@ const file_kvasir_kv_v1_report_proto_rawDesc = "" +
 	"\askipped\x18\x02 \x01(\x04R\askipped\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\tR\x03sum\x12+\n" +
 	"\x03min\x18\x04 \x01(\v2\x19.kvasir.kv.v1.ReportValueR\x03min\x12+\n" +
-	"\x03max\x18\x05 \x01(\v2\x19.kvasir.kv.v1.ReportValueR\x03max*\xcc\x02\n" +
+	"\x03max\x18\x05 \x01(\v2\x19.kvasir.kv.v1.ReportValueR\x03max*\x9d\x03\n" +
 	"\x10ReportComparison\x12!\n" +
 	"\x1dREPORT_COMPARISON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14REPORT_COMPARISON_EQ\x10\x01\x12\x18\n" +
@@ -1304,7 +1374,10 @@ const file_kvasir_kv_v1_report_proto_rawDesc = "" +
 	"\x18REPORT_COMPARISON_PREFIX\x10\b\x12\x1c\n" +
 	"\x18REPORT_COMPARISON_EXISTS\x10\t\x12\x1d\n" +
 	"\x19REPORT_COMPARISON_MISSING\x10\n" +
-	"2V\n" +
+	"\x12\x19\n" +
+	"\x15REPORT_COMPARISON_ALL\x10\v\x12\x19\n" +
+	"\x15REPORT_COMPARISON_ANY\x10\f\x12\x19\n" +
+	"\x15REPORT_COMPARISON_NOT\x10\r2V\n" +
 	"\rReportService\x12E\n" +
 	"\x06Report\x12\x1b.kvasir.kv.v1.ReportRequest\x1a\x1c.kvasir.kv.v1.ReportResponse0\x01B4Z2github.com/kvasirdb/kvasir/proto/kvasir/kv/v1;kvv1b\x06proto3"
 
@@ -1349,23 +1422,24 @@ var file_kvasir_kv_v1_report_proto_depIdxs = []int32{
 	8,  // 4: kvasir.kv.v1.ReportQuery.rows:type_name -> kvasir.kv.v1.ReportRows
 	9,  // 5: kvasir.kv.v1.ReportQuery.aggregate:type_name -> kvasir.kv.v1.ReportAggregate
 	0,  // 6: kvasir.kv.v1.ReportCondition.comparison:type_name -> kvasir.kv.v1.ReportComparison
-	10, // 7: kvasir.kv.v1.ReportAggregate.measures:type_name -> kvasir.kv.v1.ReportMeasure
-	1,  // 8: kvasir.kv.v1.ReportMeasure.function:type_name -> kvasir.kv.v1.ReportMeasure.Function
-	12, // 9: kvasir.kv.v1.ReportPage.rows:type_name -> kvasir.kv.v1.ReportRow
-	13, // 10: kvasir.kv.v1.ReportPage.groups:type_name -> kvasir.kv.v1.ReportGroup
-	16, // 11: kvasir.kv.v1.ReportRow.version:type_name -> kvasir.kv.v1.Version
-	14, // 12: kvasir.kv.v1.ReportGroup.keys:type_name -> kvasir.kv.v1.ReportValue
-	15, // 13: kvasir.kv.v1.ReportGroup.measures:type_name -> kvasir.kv.v1.ReportPartial
-	2,  // 14: kvasir.kv.v1.ReportValue.type:type_name -> kvasir.kv.v1.ReportValue.Type
-	14, // 15: kvasir.kv.v1.ReportPartial.min:type_name -> kvasir.kv.v1.ReportValue
-	14, // 16: kvasir.kv.v1.ReportPartial.max:type_name -> kvasir.kv.v1.ReportValue
-	3,  // 17: kvasir.kv.v1.ReportService.Report:input_type -> kvasir.kv.v1.ReportRequest
-	4,  // 18: kvasir.kv.v1.ReportService.Report:output_type -> kvasir.kv.v1.ReportResponse
-	18, // [18:19] is the sub-list for method output_type
-	17, // [17:18] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	7,  // 7: kvasir.kv.v1.ReportCondition.operands:type_name -> kvasir.kv.v1.ReportCondition
+	10, // 8: kvasir.kv.v1.ReportAggregate.measures:type_name -> kvasir.kv.v1.ReportMeasure
+	1,  // 9: kvasir.kv.v1.ReportMeasure.function:type_name -> kvasir.kv.v1.ReportMeasure.Function
+	12, // 10: kvasir.kv.v1.ReportPage.rows:type_name -> kvasir.kv.v1.ReportRow
+	13, // 11: kvasir.kv.v1.ReportPage.groups:type_name -> kvasir.kv.v1.ReportGroup
+	16, // 12: kvasir.kv.v1.ReportRow.version:type_name -> kvasir.kv.v1.Version
+	14, // 13: kvasir.kv.v1.ReportGroup.keys:type_name -> kvasir.kv.v1.ReportValue
+	15, // 14: kvasir.kv.v1.ReportGroup.measures:type_name -> kvasir.kv.v1.ReportPartial
+	2,  // 15: kvasir.kv.v1.ReportValue.type:type_name -> kvasir.kv.v1.ReportValue.Type
+	14, // 16: kvasir.kv.v1.ReportPartial.min:type_name -> kvasir.kv.v1.ReportValue
+	14, // 17: kvasir.kv.v1.ReportPartial.max:type_name -> kvasir.kv.v1.ReportValue
+	3,  // 18: kvasir.kv.v1.ReportService.Report:input_type -> kvasir.kv.v1.ReportRequest
+	4,  // 19: kvasir.kv.v1.ReportService.Report:output_type -> kvasir.kv.v1.ReportResponse
+	19, // [19:20] is the sub-list for method output_type
+	18, // [18:19] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_kv_v1_report_proto_init() }

@@ -210,9 +210,12 @@ type Apply struct {
 	// The records add no value that was not accepted before, so a disk that is nearly full admits them.
 	Reclaims bool `protobuf:"varint,11,opt,name=reclaims,proto3" json:"reclaims,omitempty"`
 	// For repairs: the records come from a linked cluster.
-	Linked        bool `protobuf:"varint,12,opt,name=linked,proto3" json:"linked,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Linked bool `protobuf:"varint,12,opt,name=linked,proto3" json:"linked,omitempty"`
+	// For the accept of a round: the version of the record that the round has found, or 0.
+	ParentTime        uint64 `protobuf:"fixed64,13,opt,name=parent_time,json=parentTime,proto3" json:"parent_time,omitempty"`
+	ParentIncarnation uint64 `protobuf:"varint,14,opt,name=parent_incarnation,json=parentIncarnation,proto3" json:"parent_incarnation,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Apply) Reset() {
@@ -327,6 +330,20 @@ func (x *Apply) GetLinked() bool {
 		return x.Linked
 	}
 	return false
+}
+
+func (x *Apply) GetParentTime() uint64 {
+	if x != nil {
+		return x.ParentTime
+	}
+	return 0
+}
+
+func (x *Apply) GetParentIncarnation() uint64 {
+	if x != nil {
+		return x.ParentIncarnation
+	}
+	return 0
 }
 
 type ApplyResult struct {
@@ -1433,7 +1450,9 @@ type Scan struct {
 	// Return only the open heads of partitions.
 	OpenHeads bool `protobuf:"varint,11,opt,name=open_heads,json=openHeads,proto3" json:"open_heads,omitempty"`
 	// Return a digest of the keys and headers. Without full_vnodes, it replaces the entries.
-	Digest        bool `protobuf:"varint,12,opt,name=digest,proto3" json:"digest,omitempty"`
+	Digest bool `protobuf:"varint,12,opt,name=digest,proto3" json:"digest,omitempty"`
+	// Read the image of the snapshot with this timestamp.
+	Snapshot      uint64 `protobuf:"fixed64,13,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1550,6 +1569,13 @@ func (x *Scan) GetDigest() bool {
 		return x.Digest
 	}
 	return false
+}
+
+func (x *Scan) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
 }
 
 type ScanResult struct {
@@ -1849,9 +1875,11 @@ type List struct {
 	End  []byte   `protobuf:"bytes,4,opt,name=end,proto3" json:"end,omitempty"`
 	Keys [][]byte `protobuf:"bytes,5,rep,name=keys,proto3" json:"keys,omitempty"`
 	// Return only version, kind and expiry.
-	HeaderOnly    bool   `protobuf:"varint,6,opt,name=header_only,json=headerOnly,proto3" json:"header_only,omitempty"`
-	Limit         uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
-	LimitBytes    uint32 `protobuf:"varint,8,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	HeaderOnly bool   `protobuf:"varint,6,opt,name=header_only,json=headerOnly,proto3" json:"header_only,omitempty"`
+	Limit      uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	LimitBytes uint32 `protobuf:"varint,8,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	// Return instead all pending keys of the vnode, without records.
+	Pending       bool `protobuf:"varint,9,opt,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1940,6 +1968,13 @@ func (x *List) GetLimitBytes() uint32 {
 		return x.LimitBytes
 	}
 	return 0
+}
+
+func (x *List) GetPending() bool {
+	if x != nil {
+		return x.Pending
+	}
+	return false
 }
 
 type ListResult struct {
@@ -2808,6 +2843,60 @@ func (x *HeldResult) GetEpoch() uint64 {
 	return 0
 }
 
+// Confirm says that the rounds with some ballots are complete, so that their keys are no longer
+// pending: see internal/core/snapshot/DESIGN.md.
+type Confirm struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Incarnation   uint64                 `protobuf:"varint,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Times         []uint64               `protobuf:"fixed64,2,rep,packed,name=times,proto3" json:"times,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Confirm) Reset() {
+	*x = Confirm{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Confirm) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Confirm) ProtoMessage() {}
+
+func (x *Confirm) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Confirm.ProtoReflect.Descriptor instead.
+func (*Confirm) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Confirm) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *Confirm) GetTimes() []uint64 {
+	if x != nil {
+		return x.Times
+	}
+	return nil
+}
+
 type Ping struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sender's wall clock, in milliseconds since 1970.
@@ -2818,7 +2907,7 @@ type Ping struct {
 
 func (x *Ping) Reset() {
 	*x = Ping{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2830,7 +2919,7 @@ func (x *Ping) String() string {
 func (*Ping) ProtoMessage() {}
 
 func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2843,7 +2932,7 @@ func (x *Ping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ping.ProtoReflect.Descriptor instead.
 func (*Ping) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Ping) GetWallMs() uint64 {
@@ -2862,7 +2951,7 @@ type PingResult struct {
 
 func (x *PingResult) Reset() {
 	*x = PingResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2874,7 +2963,7 @@ func (x *PingResult) String() string {
 func (*PingResult) ProtoMessage() {}
 
 func (x *PingResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2887,7 +2976,7 @@ func (x *PingResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResult.ProtoReflect.Descriptor instead.
 func (*PingResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PingResult) GetWallMs() uint64 {
@@ -2918,14 +3007,17 @@ type Call struct {
 	//	*Call_Changes
 	//	*Call_Propose
 	//	*Call_Relay
-	Operation     isCall_Operation `protobuf_oneof:"operation"`
+	//	*Call_Confirm
+	Operation isCall_Operation `protobuf_oneof:"operation"`
+	// The sender has coordinated requests of clients of late, so the receiver's background jobs yield.
+	HasClients    bool `protobuf:"varint,17,opt,name=has_clients,json=hasClients,proto3" json:"has_clients,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3029,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3042,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Call) GetId() uint64 {
@@ -3089,6 +3181,22 @@ func (x *Call) GetRelay() *Relay {
 	return nil
 }
 
+func (x *Call) GetConfirm() *Confirm {
+	if x != nil {
+		if x, ok := x.Operation.(*Call_Confirm); ok {
+			return x.Confirm
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetHasClients() bool {
+	if x != nil {
+		return x.HasClients
+	}
+	return false
+}
+
 type isCall_Operation interface {
 	isCall_Operation()
 }
@@ -3141,6 +3249,10 @@ type Call_Relay struct {
 	Relay *Relay `protobuf:"bytes,15,opt,name=relay,proto3,oneof"`
 }
 
+type Call_Confirm struct {
+	Confirm *Confirm `protobuf:"bytes,16,opt,name=confirm,proto3,oneof"`
+}
+
 func (*Call_Apply) isCall_Operation() {}
 
 func (*Call_Read) isCall_Operation() {}
@@ -3164,6 +3276,8 @@ func (*Call_Changes) isCall_Operation() {}
 func (*Call_Propose) isCall_Operation() {}
 
 func (*Call_Relay) isCall_Operation() {}
+
+func (*Call_Confirm) isCall_Operation() {}
 
 type Reply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3192,7 +3306,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3204,7 +3318,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3217,7 +3331,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -3441,7 +3555,7 @@ type LinkRequest struct {
 
 func (x *LinkRequest) Reset() {
 	*x = LinkRequest{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3567,7 @@ func (x *LinkRequest) String() string {
 func (*LinkRequest) ProtoMessage() {}
 
 func (x *LinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3580,7 @@ func (x *LinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkRequest.ProtoReflect.Descriptor instead.
 func (*LinkRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LinkRequest) GetCalls() []*Call {
@@ -3485,7 +3599,7 @@ type LinkResponse struct {
 
 func (x *LinkResponse) Reset() {
 	*x = LinkResponse{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3497,7 +3611,7 @@ func (x *LinkResponse) String() string {
 func (*LinkResponse) ProtoMessage() {}
 
 func (x *LinkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3510,7 +3624,7 @@ func (x *LinkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkResponse.ProtoReflect.Descriptor instead.
 func (*LinkResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LinkResponse) GetReplies() []*Reply {
@@ -3531,7 +3645,7 @@ type Relay struct {
 
 func (x *Relay) Reset() {
 	*x = Relay{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3657,7 @@ func (x *Relay) String() string {
 func (*Relay) ProtoMessage() {}
 
 func (x *Relay) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3670,7 @@ func (x *Relay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relay.ProtoReflect.Descriptor instead.
 func (*Relay) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Relay) GetApply() *Apply {
@@ -3583,7 +3697,7 @@ type RelayResult struct {
 
 func (x *RelayResult) Reset() {
 	*x = RelayResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3595,7 +3709,7 @@ func (x *RelayResult) String() string {
 func (*RelayResult) ProtoMessage() {}
 
 func (x *RelayResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3608,7 +3722,7 @@ func (x *RelayResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayResult.ProtoReflect.Descriptor instead.
 func (*RelayResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RelayResult) GetReplies() []*Reply {
@@ -3625,7 +3739,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x1fkvasir/replica/v1/replica.proto\x12\x11kvasir.replica.v1\x1a\x18kvasir/kv/v1/error.proto\x1a\x15kvasir/kv/v1/kv.proto\"1\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
-	"\x06record\x18\x02 \x01(\fR\x06record\"\xfe\x02\n" +
+	"\x06record\x18\x02 \x01(\fR\x06record\"\xce\x03\n" +
 	"\x05Apply\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x121\n" +
@@ -3639,7 +3753,10 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\afilling\x18\n" +
 	" \x01(\bR\afilling\x12\x1a\n" +
 	"\breclaims\x18\v \x01(\bR\breclaims\x12\x16\n" +
-	"\x06linked\x18\f \x01(\bR\x06linked\"\xa7\x01\n" +
+	"\x06linked\x18\f \x01(\bR\x06linked\x12\x1f\n" +
+	"\vparent_time\x18\r \x01(\x06R\n" +
+	"parentTime\x12-\n" +
+	"\x12parent_incarnation\x18\x0e \x01(\x04R\x11parentIncarnation\"\xa7\x01\n" +
 	"\vApplyResult\x12!\n" +
 	"\fcredit_bytes\x18\x01 \x01(\x04R\vcreditBytes\x12\x1c\n" +
 	"\tovertaken\x18\x02 \x03(\rR\tovertaken\x12!\n" +
@@ -3748,7 +3865,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x05clock\x18\x10 \x01(\x06R\x05clock\x12\x1c\n" +
 	"\tforgotten\x18\x11 \x01(\x06R\tforgotten\x12\x19\n" +
 	"\bspent_us\x18\x12 \x03(\x04R\aspentUs\x12\x18\n" +
-	"\aslowest\x18\x13 \x01(\x04R\aslowest\"\xd3\x02\n" +
+	"\aslowest\x18\x13 \x01(\x04R\aslowest\"\xef\x02\n" +
 	"\x04Scan\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -3765,7 +3882,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	" \x01(\bR\areverse\x12\x1d\n" +
 	"\n" +
 	"open_heads\x18\v \x01(\bR\topenHeads\x12\x16\n" +
-	"\x06digest\x18\f \x01(\bR\x06digest\"\x92\x01\n" +
+	"\x06digest\x18\f \x01(\bR\x06digest\x12\x1a\n" +
+	"\bsnapshot\x18\r \x01(\x06R\bsnapshot\"\x92\x01\n" +
 	"\n" +
 	"ScanResult\x122\n" +
 	"\aentries\x18\x01 \x03(\v2\x18.kvasir.replica.v1.EntryR\aentries\x12\x1c\n" +
@@ -3787,7 +3905,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\fDigestResult\x123\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1d.kvasir.replica.v1.DigestNodeR\x05nodes\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12 \n" +
-	"\vcertificate\x18\x03 \x01(\x06R\vcertificate\"\xce\x01\n" +
+	"\vcertificate\x18\x03 \x01(\x06R\vcertificate\"\xe8\x01\n" +
 	"\x04List\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x14\n" +
@@ -3798,7 +3916,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"headerOnly\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x1f\n" +
 	"\vlimit_bytes\x18\b \x01(\rR\n" +
-	"limitBytes\"^\n" +
+	"limitBytes\x12\x18\n" +
+	"\apending\x18\t \x01(\bR\apending\"^\n" +
 	"\n" +
 	"ListResult\x122\n" +
 	"\aentries\x18\x01 \x03(\v2\x18.kvasir.replica.v1.EntryR\aentries\x12\x1c\n" +
@@ -3877,12 +3996,15 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x06vnodes\x18\x02 \x03(\rR\x06vnodes\x12\x1c\n" +
 	"\ttruncated\x18\x03 \x01(\bR\ttruncated\x12\x18\n" +
 	"\adamaged\x18\x04 \x01(\bR\adamaged\x12\x14\n" +
-	"\x05epoch\x18\x05 \x01(\x06R\x05epoch\"\x1f\n" +
+	"\x05epoch\x18\x05 \x01(\x06R\x05epoch\"A\n" +
+	"\aConfirm\x12 \n" +
+	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x14\n" +
+	"\x05times\x18\x02 \x03(\x06R\x05times\"\x1f\n" +
 	"\x04Ping\x12\x17\n" +
 	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"%\n" +
 	"\n" +
 	"PingResult\x12\x17\n" +
-	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"\xb9\x05\n" +
+	"\awall_ms\x18\x01 \x01(\x04R\x06wallMs\"\x92\x06\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
@@ -3900,7 +4022,10 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x06cursor\x18\f \x01(\v2\x19.kvasir.replica.v1.CursorH\x00R\x06cursor\x126\n" +
 	"\achanges\x18\r \x01(\v2\x1a.kvasir.replica.v1.ChangesH\x00R\achanges\x126\n" +
 	"\apropose\x18\x0e \x01(\v2\x1a.kvasir.replica.v1.ProposeH\x00R\apropose\x120\n" +
-	"\x05relay\x18\x0f \x01(\v2\x18.kvasir.replica.v1.RelayH\x00R\x05relayB\v\n" +
+	"\x05relay\x18\x0f \x01(\v2\x18.kvasir.replica.v1.RelayH\x00R\x05relay\x126\n" +
+	"\aconfirm\x18\x10 \x01(\v2\x1a.kvasir.replica.v1.ConfirmH\x00R\aconfirm\x12\x1f\n" +
+	"\vhas_clients\x18\x11 \x01(\bR\n" +
+	"hasClientsB\v\n" +
 	"\toperation\"\x8d\x06\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12)\n" +
@@ -3950,7 +4075,7 @@ func file_kvasir_replica_v1_replica_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_replica_v1_replica_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(Source)(0),           // 0: kvasir.replica.v1.Source
 	(Collect_Step)(0),     // 1: kvasir.replica.v1.Collect.Step
@@ -3982,17 +4107,18 @@ var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(*Cursor)(nil),        // 27: kvasir.replica.v1.Cursor
 	(*CursorResult)(nil),  // 28: kvasir.replica.v1.CursorResult
 	(*HeldResult)(nil),    // 29: kvasir.replica.v1.HeldResult
-	(*Ping)(nil),          // 30: kvasir.replica.v1.Ping
-	(*PingResult)(nil),    // 31: kvasir.replica.v1.PingResult
-	(*Call)(nil),          // 32: kvasir.replica.v1.Call
-	(*Reply)(nil),         // 33: kvasir.replica.v1.Reply
-	(*LinkRequest)(nil),   // 34: kvasir.replica.v1.LinkRequest
-	(*LinkResponse)(nil),  // 35: kvasir.replica.v1.LinkResponse
-	(*Relay)(nil),         // 36: kvasir.replica.v1.Relay
-	(*RelayResult)(nil),   // 37: kvasir.replica.v1.RelayResult
-	(*v1.Version)(nil),    // 38: kvasir.kv.v1.Version
-	(*v1.Error)(nil),      // 39: kvasir.kv.v1.Error
-	(*v1.Receipt)(nil),    // 40: kvasir.kv.v1.Receipt
+	(*Confirm)(nil),       // 30: kvasir.replica.v1.Confirm
+	(*Ping)(nil),          // 31: kvasir.replica.v1.Ping
+	(*PingResult)(nil),    // 32: kvasir.replica.v1.PingResult
+	(*Call)(nil),          // 33: kvasir.replica.v1.Call
+	(*Reply)(nil),         // 34: kvasir.replica.v1.Reply
+	(*LinkRequest)(nil),   // 35: kvasir.replica.v1.LinkRequest
+	(*LinkResponse)(nil),  // 36: kvasir.replica.v1.LinkResponse
+	(*Relay)(nil),         // 37: kvasir.replica.v1.Relay
+	(*RelayResult)(nil),   // 38: kvasir.replica.v1.RelayResult
+	(*v1.Version)(nil),    // 39: kvasir.kv.v1.Version
+	(*v1.Error)(nil),      // 40: kvasir.kv.v1.Error
+	(*v1.Receipt)(nil),    // 41: kvasir.kv.v1.Receipt
 }
 var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	0,  // 0: kvasir.replica.v1.Apply.source:type_name -> kvasir.replica.v1.Source
@@ -4002,12 +4128,12 @@ var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	11, // 4: kvasir.replica.v1.Propose.change:type_name -> kvasir.replica.v1.Change
 	6,  // 5: kvasir.replica.v1.Propose.query:type_name -> kvasir.replica.v1.RowQuery
 	10, // 6: kvasir.replica.v1.Propose.resolved:type_name -> kvasir.replica.v1.Transaction
-	38, // 7: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
+	39, // 7: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
 	10, // 8: kvasir.replica.v1.Change.transaction:type_name -> kvasir.replica.v1.Transaction
 	11, // 9: kvasir.replica.v1.Change.parts:type_name -> kvasir.replica.v1.Change
-	39, // 10: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
-	38, // 11: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
-	40, // 12: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
+	40, // 10: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
+	39, // 11: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
+	41, // 12: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
 	7,  // 13: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
 	2,  // 14: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
 	16, // 15: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
@@ -4018,7 +4144,7 @@ var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	3,  // 20: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
 	5,  // 21: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
 	13, // 22: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
-	30, // 23: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
+	31, // 23: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
 	15, // 24: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
 	18, // 25: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
 	20, // 26: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
@@ -4026,31 +4152,32 @@ var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	27, // 28: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
 	22, // 29: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
 	9,  // 30: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
-	36, // 31: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
-	39, // 32: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
-	4,  // 33: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
-	8,  // 34: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
-	14, // 35: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
-	31, // 36: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
-	17, // 37: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
-	19, // 38: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
-	21, // 39: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
-	29, // 40: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
-	28, // 41: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
-	25, // 42: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
-	12, // 43: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
-	37, // 44: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
-	32, // 45: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
-	33, // 46: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
-	3,  // 47: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
-	33, // 48: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
-	34, // 49: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
-	35, // 50: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
-	50, // [50:51] is the sub-list for method output_type
-	49, // [49:50] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	37, // 31: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
+	30, // 32: kvasir.replica.v1.Call.confirm:type_name -> kvasir.replica.v1.Confirm
+	40, // 33: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
+	4,  // 34: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
+	8,  // 35: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
+	14, // 36: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
+	32, // 37: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
+	17, // 38: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
+	19, // 39: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
+	21, // 40: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
+	29, // 41: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
+	28, // 42: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
+	25, // 43: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
+	12, // 44: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
+	38, // 45: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
+	33, // 46: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
+	34, // 47: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
+	3,  // 48: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
+	34, // 49: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
+	35, // 50: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
+	36, // 51: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
+	51, // [51:52] is the sub-list for method output_type
+	50, // [50:51] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_replica_v1_replica_proto_init() }
@@ -4058,7 +4185,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 	if File_kvasir_replica_v1_replica_proto != nil {
 		return
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[30].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[31].OneofWrappers = []any{
 		(*Call_Apply)(nil),
 		(*Call_Read)(nil),
 		(*Call_Scan)(nil),
@@ -4071,8 +4198,9 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Call_Changes)(nil),
 		(*Call_Propose)(nil),
 		(*Call_Relay)(nil),
+		(*Call_Confirm)(nil),
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[31].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[32].OneofWrappers = []any{
 		(*Reply_Apply)(nil),
 		(*Reply_Read)(nil),
 		(*Reply_Scan)(nil),
@@ -4092,7 +4220,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_replica_v1_replica_proto_rawDesc), len(file_kvasir_replica_v1_replica_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

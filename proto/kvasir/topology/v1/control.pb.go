@@ -785,7 +785,8 @@ func (x *Loss) GetNamespaces() []string {
 // Condition is something that lasts for a while, such as a lack of redundancy.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "frozen", "thaw", "redundancy", "recovery", "capacity", "provision", "standby" or "replicas".
+	// "frozen", "thaw", "redundancy", "recovery", "capacity", "provision", "standby", "replicas",
+	// "headroom" or "join".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// A description for people.
 	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`

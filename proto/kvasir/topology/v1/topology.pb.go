@@ -3434,7 +3434,10 @@ type NodeHealth struct {
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// When the node entered this state, in milliseconds since 1970 by the clock of the process that
 	// reports it. 0: not known.
-	SinceMs       uint64 `protobuf:"varint,10,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	SinceMs uint64 `protobuf:"varint,10,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// The node's disk or network is much slower than those of most nodes, so clients should ask it last.
+	// Only nodes report this.
+	Slow          bool `protobuf:"varint,11,opt,name=slow,proto3" json:"slow,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3495,6 +3498,13 @@ func (x *NodeHealth) GetSinceMs() uint64 {
 		return x.SinceMs
 	}
 	return 0
+}
+
+func (x *NodeHealth) GetSlow() bool {
+	if x != nil {
+		return x.Slow
+	}
+	return false
 }
 
 type GetTopologyRequest struct {
@@ -3996,14 +4006,15 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x06access\x18\f \x01(\v2 .kvasir.topology.v1.AccessChangeR\x06access\"T\n" +
 	"\vVnodeChange\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12/\n" +
-	"\x05vnode\x18\x02 \x01(\v2\x19.kvasir.topology.v1.VnodeR\x05vnode\"\xe5\x01\n" +
+	"\x05vnode\x18\x02 \x01(\v2\x19.kvasir.topology.v1.VnodeR\x05vnode\"\xf9\x01\n" +
 	"\n" +
 	"NodeHealth\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12:\n" +
 	"\x05state\x18\x02 \x01(\x0e2$.kvasir.topology.v1.NodeHealth.StateR\x05state\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x19\n" +
 	"\bsince_ms\x18\n" +
-	" \x01(\x04R\asinceMs\"F\n" +
+	" \x01(\x04R\asinceMs\x12\x12\n" +
+	"\x04slow\x18\v \x01(\bR\x04slow\"F\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rSTATE_HEALTHY\x10\x01\x12\x13\n" +

@@ -1,4 +1,4 @@
-package coordinator
+package admission
 
 import (
 	"testing"
