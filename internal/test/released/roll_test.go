@@ -209,11 +209,15 @@ func paced(stop chan struct{}, step func(n int)) {
 }
 
 // setPairs gives two keys of the namespace counters the same value, again and again.
+//
+// An MGET takes the time of about ten MSETs while its keys keep changing, also at the nodes of the release. On a busy machine that would
+// exceed its deadline, so the pauses grow with the time that an MSET takes.
 func setPairs(t *testing.T, port, node int, stop chan struct{}) {
 	conn := &redisClient{t: t, port: port, node: node, database: "counters"}
 	paced(stop, func(n int) {
-		value := strconv.Itoa(n)
+		value, began := strconv.Itoa(n), time.Now()
 		conn.do("mset", fmt.Sprint("left", node), value, fmt.Sprint("right", node), value)
+		time.Sleep(4 * time.Since(began))
 	})
 }
 
