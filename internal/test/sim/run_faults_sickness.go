@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -146,8 +147,10 @@ func (f *faults) slowCluster(rng *rand.Rand, c *client.Client, namespace string)
 		f.r.w.SlowDisk(name, delay)
 		defer f.r.w.SlowDisk(name, 0)
 	}
-	Probe(c, namespace, 8*delay)
-	if now := Probe(c, namespace, 10*time.Second); now.Done <= now.Failed {
+	// Some seeds let a round take only two changes. A deadline lasts for two slow rounds, so further writers would wait in vain.
+	writers := min(metamorphic.Limit("caspaxos.roundBytes", probeWriters, 2), metamorphic.Limit("coordinator.maxBatched", probeWriters, 2))
+	probeWith(writers, c, namespace, 8*delay)
+	if now := probeWith(writers, c, namespace, 10*time.Second); now.Done <= now.Failed {
 		f.r.history.violate(invariant.SlownessIsContained, "while all syncs take %s, clients have %s", delay, now)
 	}
 }
@@ -181,14 +184,20 @@ func (p Probed) String() string {
 	return fmt.Sprintf("%.1f writes a second, and %d of %d fail (%v)", p.PerSecond, p.Failed, p.Done+p.Failed, p.LastErr)
 }
 
-// Probe has eight writers put keys of their own for some time, each with a pause between its writes.
+const probeWriters = 8
+
+// Probe has several writers put keys of their own for some time, each with a pause between its writes.
 func Probe(c *client.Client, namespace string, d time.Duration) Probed {
+	return probeWith(probeWriters, c, namespace, d)
+}
+
+func probeWith(writerCount int, c *client.Client, namespace string, d time.Duration) Probed {
 	var done, failed atomic.Int64
 	var lastErr atomic.Pointer[error]
 	lastErr.Store(new(error))
 	var writers sync.WaitGroup
 	began := time.Now()
-	for i := range 8 {
+	for i := range writerCount {
 		writers.Go(func() {
 			for time.Since(began) < d {
 				if _, err := c.Put(context.Background(), fmt.Append(nil, "probe", i), []byte("v"), client.Namespace(namespace)); err != nil {
