@@ -57,7 +57,7 @@ var generalBugs = []plantedBug{
 	{"repair-only-stale", "read repair mends only the stale among the R", "lonely-writes"},
 	{"stale-epoch-accepted", "a replica serves requests of epochs before a change", ""},
 	{"clock-not-durable", "the clock's high-water mark is not written", ""},
-	{"lost-tail-unnoticed", "a log that lost its tail is served from", ""},
+	{"lost-tail-unnoticed", "a log that lost its tail is served from", "lost-disks"},
 	{"slow-node-not-avoided", "a slow node continues to propose, and clients continue to use it", "sickness"},
 	{"reservation-stays-short", "the clock reserves 100 ms ahead, however slow the disk is", "sickness"},
 	{"slow-leader-stays", "an orchestrator with a slow disk continues to lead", "sickness"},

@@ -200,10 +200,10 @@ func (f *faults) sourcesOf(t *topology.Topology, node uint64) (most sources, pla
 // the second source, which reaches only the newcomer.
 func (f *faults) splitSources(name string, old uint64) func() {
 	from, places := f.sourcesOf(f.r.present(), old)
-	if len(places) == 0 || !f.claimAll(from[:]...) {
+	others := slices.DeleteFunc(numbered("node", f.r.nodes()), func(n string) bool { return n == name || n == from[0] || n == from[1] })
+	if len(places) == 0 || len(others) == 0 || !f.claimAll(from[:]...) { // clients write through the others
 		return func() {}
 	}
-	others := slices.DeleteFunc(numbered("node", f.r.nodes()), func(n string) bool { return n == name || n == from[0] || n == from[1] })
 	f.note("sources split", "of %s: %s, which is late, and %s, for %d keys", name, from[0], from[1], len(places))
 	away := append([]string{from[0]}, others...)
 	f.bothWays(away, from[1:], f.r.w.Net.Cut)
