@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -129,7 +130,10 @@ func (r *rowRead) answer(encoded []byte, get func(key []byte) ([]byte, error)) (
 	}
 	res := reply.GetRead()
 	if encoded != nil && r.op.GetTrimHead() {
-		rows := r.query.Select(carried, nil)
+		rows, err := r.selectCarried()
+		if err != nil {
+			return nil, err
+		}
 		if lock, _ := carried.Lock(); lock.Key != nil && !r.query.Covers(nil, lock.Key) {
 			rows = rows.With(partition.Row{Key: lock.Key, Record: lock.Record})
 		}
@@ -144,6 +148,25 @@ func (r *rowRead) answer(encoded []byte, get func(key []byte) ([]byte, error)) (
 	res.Rows, r.page.Digest, r.page.Promise = &r.page, r.digest.Sum64(), uint64(r.promise)
 	r.page.Full = r.partitionFull(r.topology.NamespaceByID(r.place.Namespace), r.place.Vnode, r.op.GetKey())
 	return r.withState(r.place, reply), nil
+}
+
+// selectCarried returns the rows of the head that the query asks for. A listing of keys gets no values: each of many readers would
+// otherwise keep the largest value of an open head in memory.
+func (r *rowRead) selectCarried() (_ partition.Rows, err error) {
+	rows := r.query.Select(r.carried, nil)
+	if !r.query.KeysOnly {
+		return rows, nil
+	}
+	lock, _ := rows.Lock()
+	for i, row := range rows {
+		if bytes.Equal(row.Key, lock.Key) {
+			continue
+		}
+		if rows[i].Record, err = header(row.Record); err != nil {
+			return nil, err
+		}
+	}
+	return rows, nil
 }
 
 func decodeHead(encoded []byte) (head record.Record, rows partition.Rows, err error) {
