@@ -316,9 +316,15 @@ func (c *Coordinator) resolvePage(r *run, ns *topology.Namespace, page *partitio
 // readPartition reads a page of a scan within a partition, at one moment.
 func (s *scan) readPartition(head []byte) error {
 	q := &partition.Query{Start: s.start, End: s.end, Reverse: s.req.GetReverse(), Limit: max(s.wanted(), 1), LimitBytes: s.roomBytes, KeysOnly: s.req.GetKeysOnly()}
+	payloads := &rpc.ReadAhead{} // a page may be one value that is far larger than what was admitted
+	s.run.payloads = payloads
+	defer func() {
+		payloads.Done()
+		s.run.payloads = nil
+	}()
 	page, err := s.c.readThroughLocks(s.run, s.ns, head, q, hlc.At(s.nowMilli))
 	if err != nil {
-		return err
+		return cmp.Or(payloads.Err(), err)
 	}
 	s.page.Epoch, s.nowMilli, s.late = page.prepare.topology.Epoch, page.now.Millis(), time.Time{}
 	s.reserve(len(page.Rows))

@@ -29,6 +29,9 @@ const (
 	// maxOwedBytes is how many bytes of replies may wait for the clients of a server before their calls are held back. Other nodes
 	// have as much again: clients that do not read must not hold up replication.
 	maxOwedBytes = 32 << 20
+	// maxOwnBytes is how much one read may hold besides the reply that it takes: the largest value of the first replica, and again when a
+	// majority is asked.
+	maxOwnBytes = 2 * (16 << 20)
 	// firstReplyBytes is the size that replies are expected to have before the first one.
 	firstReplyBytes = 1 << 20
 	// countBytes is how many bytes a stream may have without counting them, since it would cost too much to
@@ -258,14 +261,19 @@ func (c *caller) left(expected int64) int {
 }
 
 // take counts a reply, as owe does, if it may wait for the caller. A reply that exceeds the caller's share of the backlog may only wait beside small
-// ones, such as those of the other replicas for the same read.
-func (c *caller) take(size int) bool {
+// ones.
+func (c *caller) take(size int) bool { return c.takeBeside(size, 0) }
+
+// takeBeside is take for a request that has taken some bytes already. Those are not held against it: if replicas differ, one read needs the
+// values of several, and would never succeed otherwise.
+func (c *caller) takeBeside(size, ownBytes int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.gone {
 		return false
 	}
-	if (c.mu.owed > maxOwedBytes/16 && c.mu.owed+int64(size) > maxOwedBytes/2) || !c.mu.account.Try(size) {
+	others := c.mu.owed - int64(min(ownBytes, maxOwnBytes))
+	if (others > maxOwedBytes/16 && others+int64(size) > maxOwedBytes/2) || !c.mu.account.Try(size) {
 		return false
 	}
 	c.count(size)
@@ -311,7 +319,7 @@ func (r *ReadAhead) Add(ctx context.Context, bytes int) bool {
 		r.caller = callerOf(ctx)
 	}
 	r.caller.all.replyBytes.Store(int64(bytes))
-	if r.done || !r.caller.take(bytes) { // after Done no reply needs them
+	if r.done || !r.caller.takeBeside(bytes, r.bytes) { // after Done no reply needs them
 		r.err = errNoRoom(bytes)
 		return false
 	}
