@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/kvasirdb/kvasir/internal/sys/memlimit"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -71,6 +72,7 @@ func (m *readMemory) enter(ctx context.Context, op *replicav1.Read) (readPermit,
 			return readPermit{}, err
 		}
 		if m.expected(op.GetNamespace()) <= 2*expected {
+			memlimit.Await(int(expected))
 			return permit, nil
 		}
 		permit.leave() // a much larger value has come during the wait

@@ -6,6 +6,8 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/kvasirdb/kvasir/internal/sys/memlimit"
 )
 
 // codec encodes the messages of the request path without reflection, and all others as usual. It is set on
@@ -59,6 +61,7 @@ func encode(v any) (*[]byte, error) {
 }
 
 func (codec) Unmarshal(data mem.BufferSlice, v any) error {
+	memlimit.Await(data.Len())
 	switch m := v.(type) {
 	case fast:
 		// The byte fields of the message refer to these bytes, so the message must own them.

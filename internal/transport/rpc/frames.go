@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/kvasirdb/kvasir/internal/sys/memlimit"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -59,8 +60,6 @@ type frameConn struct {
 	caller *caller
 	// announce, unless it is nil, gets the size of each frame, and returns when that may be read.
 	announce func(size int) error
-	// largest is the size of the largest frame that has arrived, up to that of a full one.
-	largest int
 }
 
 func newFrameConn(conn net.Conn, caller *caller) *frameConn {
@@ -113,20 +112,13 @@ func (c *frameConn) receive(message any) error {
 			return err
 		}
 	}
-	// The byte fields of the message refer to data, so the message must own it. A client could send nothing but
-	// lengths. So data begins no larger than a frame that has really come, and grows as bytes arrive.
-	data := make([]byte, 0, min(size, max(pieceBytes, c.largest)))
-	for len(data) < size {
-		if len(data) == cap(data) {
-			data = slices.Grow(data, min(size-len(data), len(data)))
-		}
-		n, err := c.in.Read(data[len(data):min(size, cap(data))])
-		if err != nil {
-			return errFramesBroken(err)
-		}
-		data = data[:len(data)+n]
+	// The byte fields of the message refer to data, so the message must own it. A client that sends nothing but lengths is bounded by
+	// announce.
+	memlimit.Await(size)
+	data := make([]byte, size)
+	if _, err := io.ReadFull(c.in, data); err != nil {
+		return errFramesBroken(err)
 	}
-	c.largest = max(c.largest, min(size, maxFrameBytes+headerBytes))
 	if err := message.(fast).UnmarshalVTUnsafe(data); err != nil {
 		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "a frame cannot be decoded: %s", err)
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/kvasirdb/kvasir/internal/sys/background"
+	"github.com/kvasirdb/kvasir/internal/sys/memlimit"
 	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
@@ -99,6 +100,7 @@ func (g *gate) admit(ctx context.Context, size int64) (leave func(), _ error) {
 	if g.room.Acquire(short, size) != nil {
 		return nil, g.full(bytes, "it receives at most %d MiB of large values at once, and had no room within %s", bytes>>20, wait.Round(time.Millisecond))
 	}
+	memlimit.Await(int(size))
 	g.count(1, size)
 	// A caller that stops sending keeps its room no longer than a slow one would.
 	release := sync.OnceFunc(func() {

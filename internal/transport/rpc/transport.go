@@ -42,6 +42,9 @@ const (
 	ioBuffer     = 64 << 10
 )
 
+// serverReadBuffer is small because each of thousands of clients keeps one for as long as it is connected. Larger messages bypass it.
+const serverReadBuffer = 8 << 10
+
 // Dialer opens connections. It gives up by itself when a host does not answer, since ctx may last much longer: only the
 // Dialer knows how much of the time the lookup of a name has taken. Simulations replace it.
 type Dialer func(ctx context.Context, address string) (net.Conn, error)
@@ -185,7 +188,7 @@ func (t Transport) NewServer(more ...grpc.ServerOption) *grpc.Server {
 		grpc.MaxSendMsgSize(maxMessageBytes),
 		grpc.InitialWindowSize(streamWindow),
 		grpc.InitialConnWindowSize(connWindow),
-		grpc.ReadBufferSize(ioBuffer),
+		grpc.ReadBufferSize(serverReadBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 30 * time.Second, Timeout: ackTimeout}),
 		// What handlers use is closed when the server has stopped, so Stop must wait for them.
