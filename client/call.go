@@ -333,7 +333,7 @@ func (c *Client) send(ctx context.Context, req request, address string) (answere
 func (c *Client) take(reply *kvv1.SessionReply, address string, err error) (answered, error) {
 	if err != nil {
 		if unimplemented(err) {
-			err = kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "%s serves no keys: it is no node", address)
+			err = kverror.Errorf(codes.Unavailable, kverror.ReasonNotSent, "%s serves no keys: it is not a node", address)
 		}
 		return answered{}, err
 	}

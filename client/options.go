@@ -60,7 +60,7 @@ func WithPassword(user, password string) Option {
 func securityOf(c *config) (*secure.TLS, error) {
 	if c.TLSFiles == (secure.TLSFiles{}) {
 		if c.TLS == nil && c.Login != (secure.Login{}) {
-			return nil, fmt.Errorf("%w: a token or a password needs TLS: name the authority of the cluster with WithTLSFiles", ErrInvalidArgument)
+			return nil, fmt.Errorf("%w: a token or a password needs TLS: name the cluster's certificate authority (CA) with WithTLSFiles", ErrInvalidArgument)
 		}
 		return secure.FixedTLS(c.TLS), nil
 	}

@@ -1064,7 +1064,7 @@ def _close(idle: list[_Connection]) -> None:
 
 def _endpoint(text: str, scheme: str) -> urllib.parse.SplitResult:
     if not isinstance(text, str):
-        raise TypeError(f'an endpoint is a text such as "127.0.0.1:7405", not {text!r}')
+        raise TypeError(f'an endpoint is a string such as "127.0.0.1:7405", not {text!r}')
     url = urllib.parse.urlsplit(text.strip() if "://" in text else scheme + text.strip())
     if url.scheme not in ("http", "https") or not url.hostname or url.port == 0 or url.username or url.query or url.fragment:
         raise ValueError('an endpoint is HOST:PORT, or a URL with http:// or https:// and without a user or a query, such as "127.0.0.1:7405"')

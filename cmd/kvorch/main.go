@@ -39,7 +39,7 @@ type config struct {
 func main() {
 	os.Exit(process.Program[config]{
 		Name:      "kvorch",
-		Short:     "An orchestrator of a Kvasir cluster: it agrees on the topology and watches the nodes",
+		Short:     "An orchestrator of a Kvasir cluster: it monitors the nodes and places the data",
 		EnvPrefix: envPrefix,
 		Defaults: func() config {
 			return config{orchestrator.Defaults(), process.Exposure{}, process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}

@@ -2,7 +2,7 @@ openapi: 3.0.3
 info:
   title: Kvasir
   version: "1"
-  description: The HTTP port of a node. docs/use/http.md explains it. HEAD works wherever GET does. Replies have the header Kvasir-Clock, in milliseconds since 1970, unless the clock of the node is off.
+  description: The HTTP port of a node. docs/use/http.md explains it. HEAD works wherever GET does. Replies have the header Kvasir-Clock, in milliseconds since 1970, unless the node's clock is wrong.
 servers:
   - url: http://127.0.0.1:7405
 security: [{}, {token: []}, {password: []}]
@@ -120,7 +120,7 @@ paths:
   /v1/getall/{namespace}:
     post:
       operationId: getall
-      summary: Read up to 100 keys as they were at one moment, in a conditional namespace.
+      summary: Read up to 100 keys as they were at one point in time, in a conditional namespace.
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/snapshot"
@@ -247,7 +247,7 @@ paths:
   /v1/transaction/{namespace}:
     post:
       operationId: transaction
-      summary: Apply all operations at one moment, or none, in a conditional namespace.
+      summary: Apply operations atomically, all or none, in a conditional namespace.
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/timeout"
@@ -301,7 +301,7 @@ paths:
   /v1/scan/{namespace}:
     get:
       operationId: scan
-      summary: List records in the order of their keys. In a conditional namespace they are a snapshot, unless single pages are asked for. The timeout counts for each page.
+      summary: List records in the order of their keys. In a conditional namespace the records are a consistent snapshot, unless you request single pages. The timeout applies to each page.
       parameters:
         - $ref: "#/components/parameters/namespace"
         - $ref: "#/components/parameters/prefix"
@@ -311,17 +311,17 @@ paths:
         - $ref: "#/components/parameters/r"
         - $ref: "#/components/parameters/snapshot"
         - $ref: "#/components/parameters/timeout"
-        - {name: limit, in: query, schema: {type: integer}, description: "The greatest number of records, or 0 for all."}
+        - {name: limit, in: query, schema: {type: integer}, description: "The maximum number of records, or 0 for all."}
         - {name: reverse, in: query, schema: {type: boolean}, description: "Begin with the last key. Only within one partition."}
         - name: Prefer
           in: header
           schema: {type: string, example: end-line}
-          description: With end-line the last line is an End. With page or page=RESUME it is, too, and the reply has about 1 MiB of records at most.
+          description: With end-line, page or page=RESUME, the last line is an End. With page or page=RESUME, the reply also has at most about 1 MiB of records.
       responses:
         "200":
           description: A line for each record. After a failure the last line is an Error, and the connection breaks.
           headers:
-            Preference-Applied: {schema: {type: string}, description: "What Prefer asked for. The reply is whole only if it has its End."}
+            Preference-Applied: {schema: {type: string}, description: "What Prefer asked for. The reply is complete only if its last line is an End."}
           content:
             application/x-ndjson: {schema: {oneOf: [{$ref: "#/components/schemas/Record"}, {$ref: "#/components/schemas/End"}]}}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -343,10 +343,10 @@ paths:
         - $ref: "#/components/parameters/start"
         - $ref: "#/components/parameters/end"
         - $ref: "#/components/parameters/keysOnly"
-        - {name: from_start, in: query, schema: {type: boolean}, description: "Begin with a list of all present records, unless there is a token."}
-        - {name: in_order, in: query, schema: {type: boolean}, description: "Tell every write in the order of time, within a second."}
-        - {name: token, in: query, schema: {type: string}, description: "That of the watermark after which the watch continues."}
-        - {name: Last-Event-ID, in: header, schema: {type: string}, description: "A token. It counts instead of the parameter."}
+        - {name: from_start, in: query, schema: {type: boolean}, description: "Begin with a list of all current records, unless there is a token."}
+        - {name: in_order, in: query, schema: {type: boolean}, description: "Deliver every write in timestamp order, within a second."}
+        - {name: token, in: query, schema: {type: string}, description: "The token of a watermark. The watch continues after that watermark."}
+        - {name: Last-Event-ID, in: header, schema: {type: string}, description: "A token. It takes precedence over the parameter token."}
         - {name: Accept, in: header, schema: {type: string}, description: "With text/event-stream, 429 and 503 come as an event of the kind error."}
       responses:
         "200":
@@ -365,10 +365,10 @@ paths:
   /v1/ready:
     get:
       operationId: ready
-      summary: Find out whether the node serves. It needs no login.
+      summary: Check whether the node is ready to serve requests. This needs no login.
       responses: &readyResponses
         "200":
-          description: It does.
+          description: The node is ready.
           content:
             application/json: {schema: {type: object}}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -407,9 +407,9 @@ components:
     namespace: {name: namespace, in: path, required: true, schema: {type: string}, example: default}
     key: {name: key, in: path, required: true, schema: {type: string}, description: "Any bytes, escaped. A / may stay as it is."}
     keyParameter: {name: key, in: query, schema: {type: string}, description: "The key, if the path ends with the namespace."}
-    w: {name: w, in: query, schema: {type: string}, description: "The write quorum: a count, a share such as 0.4, one, quorum or all. It may have a place, as in quorum@local."}
+    w: {name: w, in: query, schema: {type: string}, description: "The write quorum: a count, a share such as 0.4, one, quorum or all. It may name a region, as in quorum@local."}
     r: {name: r, in: query, schema: {type: string}, description: "The read quorum, written like w."}
-    snapshot: {name: snapshot, in: query, schema: {type: string}, description: "The timestamp of a snapshot, to use it instead of the present state."}
+    snapshot: {name: snapshot, in: query, schema: {type: string}, description: "The timestamp of a snapshot, to read that snapshot instead of the current state."}
     ttl: {name: ttl, in: query, schema: {type: string}, description: "The time to live, such as 30s or 7d; never; or keep."}
     timeout: {name: timeout, in: query, schema: {type: string, default: 5s}, description: More than 1m counts as 1m.}
     prefix: {name: prefix, in: query, schema: {type: string}}
@@ -422,9 +422,9 @@ components:
       name: Kvasir-Request-Id
       in: header
       schema: {type: string, maxLength: 64}
-      description: A UUID of version 7, or MILLISECONDS.RANDOM; the same in all attempts. A conditional namespace then carries the write out once.
-    idempotencyKey: {name: Idempotency-Key, in: header, schema: {type: string, maxLength: 64}, description: Another name of Kvasir-Request-Id.}
-    startBy: {name: Kvasir-Start-By, in: header, schema: {type: integer, format: int64}, description: "After this time by Kvasir-Clock, the write does not begin."}
+      description: A UUID of version 7, or MILLISECONDS.RANDOM; the same in all attempts. A conditional namespace then applies the write only once.
+    idempotencyKey: {name: Idempotency-Key, in: header, schema: {type: string, maxLength: 64}, description: Another name for Kvasir-Request-Id.}
+    startBy: {name: Kvasir-Start-By, in: header, schema: {type: integer, format: int64}, description: "A deadline, on the clock of the header Kvasir-Clock. The write does not begin after this time."}
     since: {name: Kvasir-Since, in: header, schema: {type: integer, format: int64}, description: "The same in all attempts of a write to a plain namespace: Kvasir-Clock before the first one, times 65536, or the header Kvasir-Timestamp of an earlier reply if that is greater."}
     again: {name: Kvasir-Again, in: header, schema: {type: boolean}, description: "An earlier attempt may have taken effect. If the key has got another value after Kvasir-Since, nothing is written, and the status is 504."}
   headers:
@@ -455,31 +455,31 @@ components:
       content: &error
         application/json: {schema: {$ref: "#/components/schemas/Error"}}
     NotKnown:
-      description: The cluster does not know the client.
+      description: The client is not authenticated.
       content: *error
     NotAllowed:
-      description: The user lacks the right, the namespace is read-only (READ_ONLY), or a web page has made the request.
+      description: The user lacks the permission, the namespace is read-only (READ_ONLY), or a web page has made the request.
       content: *error
     NotFound:
       description: KEY_NOT_FOUND or NAMESPACE_NOT_FOUND.
       content: *error
     Refused:
-      description: The namespace or the present value does not allow it, as with NOT_CONDITIONAL, NOT_A_NUMBER and FEED_OFF.
+      description: The namespace or the current value does not allow the operation, as with NOT_CONDITIONAL, NOT_A_NUMBER and FEED_OFF.
       content: *error
     ConditionFailed:
-      description: The condition is not met. If the key has a value, the field present has it.
+      description: The condition is not met. If the key has a value, the field present contains that record.
       content: *error
     TooLarge:
       description: The body is too large.
       content: *error
     WrongHost:
-      description: Without TLS, the port does not answer to this name.
+      description: Without TLS, the port does not accept this host name.
       content: *error
     Overloaded:
-      description: The node has reached a limit, or the namespace its rate limit. Nothing was written; see Retry-After.
+      description: The node has reached a limit, or the namespace has reached its rate limit. Nothing was written; see Retry-After.
       content: *error
     Defect:
-      description: A defect in Kvasir, or damaged data.
+      description: A bug in Kvasir, or damaged data.
       content: *error
     Unavailable:
       description: The node cannot serve this now. Nothing was written; see Retry-After.
@@ -488,7 +488,7 @@ components:
       description: OUTCOME_UNKNOWN. The write may or may not have taken effect.
       content: *error
     DiskFull:
-      description: Disks are full, or the namespace or partition. Nothing was written.
+      description: The disks, the namespace or the partition are full. Nothing was written.
       content: *error
   schemas:
     Receipt:
@@ -502,7 +502,7 @@ components:
         acknowledged: {type: integer}
         strength: {type: string}
         regions: {type: string, description: "In a cluster over several regions: those whose replicas had answered, separated by commas."}
-        strong_in: {type: string, description: A region among whose requests the result is strong although strength is eventual.}
+        strong_in: {type: string, description: A region within which the result is strongly consistent, although strength is eventual.}
         vnode: {type: integer}
         coordinator: {type: string}
         repaired: {type: integer}
@@ -524,7 +524,7 @@ components:
       required: [end, records, more]
       properties:
         end: {type: boolean}
-        records: {type: integer, description: How many lines stand before this one.}
+        records: {type: integer, description: The number of lines before this one.}
         more: {type: boolean, description: "The range may have further records. Continue with the last key as start."}
         resume: {type: string, description: "Pass it as Prefer: page=RESUME, so that the next page begins after this one even if this has no records."}
     Operation:

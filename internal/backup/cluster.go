@@ -248,7 +248,7 @@ func (c *Cluster) stateOption(ctx context.Context, ns *topology.Namespace) (clie
 	case ns.HasHeads(): // the pages of a collection would not fit together
 		return nil, fmt.Errorf("%w\nUntil then, give the namespace a feed with kvctl namespace set %s --feed 10m --feed-values", refusal, ns.Name)
 	case ns.Feed.KeysOnly:
-		c.Say(fmt.Sprintf("the feed of namespace %s keeps no values, so the backup is not one moment of it", ns.Name))
+		c.Say(fmt.Sprintf("the feed of namespace %s keeps no values, so the backup is not a consistent snapshot of it", ns.Name))
 	}
 	return client.NoSnapshot(), nil
 }

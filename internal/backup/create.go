@@ -224,7 +224,7 @@ func (r *Repository) markRunning(ctx context.Context, id string, cancel context.
 }
 
 // errTakenForDead is the error of a backup whose note is gone.
-var errTakenForDead = errors.New("another program took this backup for dead, and may have deleted files of it: run it again, and check the clocks of the machines if that is not enough")
+var errTakenForDead = errors.New("another process took this backup for abandoned, and may have deleted some of its files: run it again, and check the clocks of the machines if that is not enough")
 
 // stillRunning returns errTakenForDead if another program has deleted the note that this backup is under way. What that program
 // deleted next may be missing from this backup, which must not get a manifest then.

@@ -35,7 +35,7 @@ func ReadKey(path string) (*Key, error) {
 		err = fmt.Errorf("it has %d keys: want one", len(ids))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s is no key of backups: %w (kvctl backup key creates one)", path, err)
+		return nil, fmt.Errorf("%s is not a backup key: %w (kvctl backup key creates one)", path, err)
 	}
 	id, ok := ids[0].(*age.X25519Identity)
 	if !ok {

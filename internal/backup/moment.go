@@ -126,7 +126,7 @@ func (c *capture) collect(ctx context.Context, from Mark) error {
 
 func noMoment(err error) error {
 	if errors.Is(err, client.ErrTokenTooOld) {
-		return fmt.Errorf("the feed lacks changes, so the backup would not be one moment: %w\n"+
+		return fmt.Errorf("the feed lacks changes, so the backup would not be a consistent snapshot: %w\n"+
 			"If that happens again, check the setting max_feed_bytes and the free disk space of the nodes", err)
 	}
 	return err

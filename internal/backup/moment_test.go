@@ -301,7 +301,7 @@ func TestNoMomentWithoutTheChanges(t *testing.T) {
 			defer l.mu.Unlock()
 			l.trimmed = hlc.Max
 		})
-		wantError(t, err, "would not be one moment")
+		wantError(t, err, "would not be a consistent snapshot")
 		l.trimmed = 0
 		_, err = r.Create(context.Background(), []backup.Namespace{{Name: "shop", Feed: l}}, nil, func(ctx context.Context, _ string) iter.Seq2[backup.Record, error] {
 			time.Sleep(time.Hour)
@@ -339,7 +339,7 @@ func TestRestoreToAMoment(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			wantError(t, l.restoreAt(t, r, first.Namespace("shop").Moment.At().Add(-time.Millisecond), ""), "the earliest moment")
+			wantError(t, l.restoreAt(t, r, first.Namespace("shop").Moment.At().Add(-time.Millisecond), ""), "the earliest point in time")
 			wantError(t, l.restoreAt(t, r, l.now.Time().Add(time.Second), ""), "the archived changes end at")
 
 			second := l.mustBackUp(t, r)

@@ -50,7 +50,7 @@ func (p *Point) Shortfalls() []string {
 }
 
 // ErrNotCovered is the error for a moment to which a namespace cannot be restored.
-var ErrNotCovered = errors.New("cannot be restored to that moment")
+var ErrNotCovered = errors.New("cannot be restored to that point in time")
 
 func timeText(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05") }
 
@@ -81,7 +81,7 @@ func (r *Repository) PointAt(ctx context.Context, backups []*Manifest, name stri
 	}
 	switch {
 	case p.Backup == nil && next != nil:
-		return refuse("the earliest moment in a backup is %s", timeText(next.At().Add(time.Second-time.Millisecond)))
+		return refuse("the earliest point in time in a backup is %s", timeText(next.At().Add(time.Second-time.Millisecond)))
 	case p.Backup == nil && scan == nil:
 		return refuse("no backup has it in full")
 	case p.Backup == nil, at.IsZero() && scan != nil && scan.ID > p.Backup.ID:

@@ -325,7 +325,7 @@ func (r *Repository) Backup(ctx context.Context, id string) (*Manifest, error) {
 		advice = " (this is the newest one: kvctl backup ls shows the others)"
 	}
 	if !ownFile.MatchString(manifestPath(id)) {
-		return nil, fmt.Errorf("%q is no name of a backup: kvctl backup ls shows all", id) // it could name any other file
+		return nil, fmt.Errorf("%q is not the name of a backup: kvctl backup ls shows all", id) // it could name any other file
 	}
 	file, err := r.target.Get(ctx, manifestPath(id))
 	if errors.Is(err, ErrNoFile) {

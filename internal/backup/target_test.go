@@ -207,7 +207,7 @@ func TestTakenForDead(t *testing.T) {
 			t.Error(err)
 		}
 	}), &backup.Progress{})
-	if err == nil || !strings.Contains(err.Error(), "took this backup for dead") {
+	if err == nil || !strings.Contains(err.Error(), "took this backup for abandoned") {
 		t.Errorf("error = %v", err)
 	}
 	if _, err := r.Backup(ctx, ""); !errors.Is(err, backup.ErrNoBackups) {

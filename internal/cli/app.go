@@ -113,16 +113,30 @@ func (a *App) Root(term *terminal.Terminal) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "kvctl",
 		Short: "Talk to a Kvasir cluster, or run one on this machine",
-		Long: `kvctl talks to a Kvasir cluster, or runs one on this machine.
+		Long: `kvctl reads and writes the keys of a Kvasir cluster, and administers the cluster. It can also run a
+cluster on this machine: see kvctl dev.
 
-The endpoints of the cluster are those of --endpoints, else of $KVCTL_ENDPOINTS, else of the context
-that --context names or the current one, else 127.0.0.1:7400. A cluster with TLS also needs
---tls-cert, --tls-key and --tls-ca, or $KVCTL_TLS_CERT, $KVCTL_TLS_KEY and $KVCTL_TLS_CA, or a
-context that names the files (see kvctl context add). --token or $KVASIR_TOKEN replaces the first
-two.
+kvctl connects to the first of these that is set:
 
-Exit codes: 0 ok, 1 error, 2 usage or bad flag value, 3 not found, 4 unavailable or timed out, 5
-conflict, 6 not allowed. Data goes to stdout, everything else to stderr.`,
+  1. --endpoints
+  2. $KVCTL_ENDPOINTS
+  3. the context that --context names, or else the current context (see kvctl context)
+  4. 127.0.0.1:7400
+
+A cluster with TLS also needs three files: a client certificate, its key, and the certificate
+authority (CA). Pass them with --tls-cert, --tls-key and --tls-ca, with $KVCTL_TLS_CERT,
+$KVCTL_TLS_KEY and $KVCTL_TLS_CA, or in a context (see kvctl context add). A token in --token or
+$KVASIR_TOKEN replaces the client certificate and its key.
+
+Data goes to stdout, and everything else to stderr. Exit codes:
+
+  0  ok
+  1  error
+  2  wrong usage or bad flag value
+  3  not found
+  4  unavailable or timed out
+  5  conflict
+  6  not allowed`,
 		Example: `  kvctl dev --nodes 3
   kvctl put greeting hello
   kvctl get greeting --trace`,
@@ -144,7 +158,7 @@ conflict, 6 not allowed. Data goes to stdout, everything else to stderr.`,
 	f.Var(&terminal.EndpointsFlag{Target: &cluster.Endpoints}, "endpoints", "addresses of nodes or orchestrators, host:port; one that answers is enough")
 	f.StringVar(&cluster.TLS.Cert, "tls-cert", "", "PEM file with the client certificate, if the cluster has TLS")
 	f.StringVar(&cluster.TLS.Key, "tls-key", "", "PEM file with the key of the client certificate")
-	f.StringVar(&cluster.TLS.CA, "tls-ca", "", "PEM file with the authority that signed the cluster's certificates")
+	f.StringVar(&cluster.TLS.CA, "tls-ca", "", "PEM file with the certificate authority (CA) that signed the cluster's certificates")
 	f.StringVar(&cluster.Token, "token", "", "token of a user, instead of a certificate; @FILE reads it from a file")
 	f.StringVar(&cluster.Context, "context", "", "name of the cluster to talk to (default: the current context, see kvctl context ls)")
 	f.StringVarP(&term.Format, "output", "o", terminal.OutputTable, "format of the output: table, json or yaml")

@@ -58,7 +58,7 @@ func argCompletions(cluster *connect.Connection) map[string]connect.Completions 
 	nodes, processes, namespaces := cluster.Completed(nodeNames), cluster.Completed(processNames), cluster.Completed(namespaceNames)
 	return map[string]connect.Completions{
 		"NODE": nodes, "OLD": nodes, "USER": cluster.Users, "ROLE": cluster.Roles, "node|client": connect.Words("node", "client"),
-		"RIGHTS":             connect.Words("read", "write", "report", "manage", "operate", "read,write"),
+		"PERMISSIONS":        connect.Words("read", "write", "report", "manage", "operate", "read,write"),
 		"kvctl cluster roll": processes, "kvctl config set": settingNames,
 		"kvctl namespace show": namespaces, "kvctl namespace set": namespaces, "kvctl namespace drop": namespaces,
 		"kvctl context use": cluster.Config.ContextNames, "kvctl context rm": cluster.Config.ContextNames,

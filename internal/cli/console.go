@@ -32,13 +32,15 @@ func consoleCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra
 	cmd := &cobra.Command{
 		Use:   "console",
 		Short: "Show the cluster in a web browser",
-		Long: `Opens the console in a web browser: health, the records, the way of a request, the ring, capacity
-and namespaces. It runs until Ctrl-C.
+		Long: `Opens the web console in a browser. The console shows the cluster's health, its records, how a
+request reaches the replicas, the ring, capacity and namespaces. The command runs until Ctrl-C.
 
-Every process serves the same pages on its admin port. This command serves them on 127.0.0.1, and
-asks the cluster with your certificate or token. So it works wherever kvctl works, also if only one
-node can be reached from here. The address contains a secret: with it, any user of this machine can
-read and write keys in your name while the command runs.`,
+Every node and orchestrator serves the same pages on its admin port. This command serves them on
+127.0.0.1 instead, and connects to the cluster with your certificate or token. So the console works
+wherever kvctl works, even if only one node can be reached from here.
+
+The console's address contains a secret. While the command runs, any user of this machine who knows
+the address can read and write keys in your name.`,
 		Example: `  kvctl console
   kvctl console --no-browser --port 7000`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

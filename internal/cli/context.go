@@ -61,12 +61,12 @@ func contextAdd(_ *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 		Use:   "add NAME",
 		Short: "Add a context: the endpoints and TLS files of a cluster under a name",
 		Long: `Adds a context with the endpoints of --endpoints and the TLS files of --tls-cert, --tls-key and
---tls-ca. The files are checked as the cluster would check them, but the cluster itself is not
-asked. If a file changes later, kvctl uses its new content.
+--tls-ca. The command validates the files, but does not contact the cluster. If a file changes
+later, kvctl uses its new content.
 
-With a --token instead of a certificate, only --tls-ca is needed. --token @FILE stores the path, and
-the file is read by each command. A token that is given itself is stored with the contexts, in a
-file that only you can read.`,
+With --token instead of a certificate, only --tls-ca is needed. --token @FILE stores the path of the
+file, and each command reads the file. A token that you pass directly is stored with the contexts,
+in a file that only you can read.`,
 		Example: `  kvctl context add shop --endpoints 10.0.0.11:7400,10.0.0.12:7400 --use
   kvctl context add bank --endpoints bank:7400 --tls-cert me.pem --tls-key me.key --tls-ca ca.pem
   kvctl context add bank --endpoints bank:7400 --token @token --tls-ca ca.pem

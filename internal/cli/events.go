@@ -34,12 +34,13 @@ func eventsCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Show what happened in the cluster, and why",
-		Long: `Shows what the orchestrators recorded, oldest first: nodes that registered, became unhealthy or
-recovered, nodes that were launched, replaced and stopped, decisions on capacity, operations, and
-changes of namespaces and settings. The single steps of moves are only shown with --moves.
+		Long: `Shows the cluster's history as the orchestrators recorded it, oldest event first. The history
+includes nodes that registered, became unhealthy or recovered; nodes that were launched, replaced or
+stopped; scaling decisions; operations; and changes of namespaces and settings. The single steps of
+data moves are shown only with --moves.
 
-About 1,000 events are stored. With --follow the command also shows new events until Ctrl-C; with -o
-json each event is then one line.`,
+About 1,000 events are stored. With --follow, the command also shows new events until Ctrl-C. With
+--follow and -o json, each event is one line.`,
 		Example: `  kvctl events
   kvctl events --follow
   kvctl events --subject health --name node3

@@ -20,10 +20,12 @@ import (
 func healthCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "health",
-		Short: "Say whether every key can be read and written, and the cluster be changed",
-		Long: `Says whether reads and writes of every key succeed now, with the default quorums of its namespace,
-and whether the orchestrators can change the cluster. The exit code is 0 if both are true, else 4.
-The result depends on what the nodes report: whether they are up, can reach each other, and have
+		Short: "Check whether every key can be read and written, and the cluster can be changed",
+		Long: `Checks whether reads and writes of every key succeed now, with the default quorums of the key's
+namespace, and whether the orchestrators can change the cluster. The exit code is 0 if both are
+true, and 4 otherwise. The command works even if no orchestrator is running.
+
+The result is based on what the nodes report: whether they are up, can reach each other, and have
 free disk space, a correct clock and all their records.
 
   ok           every key can be read and written
@@ -31,13 +33,17 @@ free disk space, a correct clock and all their records.
                has yet to grow to three replicas, or the cluster cannot be changed
   unavailable  some keys cannot be read or written
 
-The output also names the nodes with a problem, and nodes that hold no data yet, with the command
-that gives them some. Namespaces with the same result share a line. If other machines can connect to
-a process without TLS, the output names that process. It also says if regular backups fail or are
-overdue, if a cluster with TLS does not enforce permissions,
-if a certificate or token expires soon, if requests are slow or aborted, and if a namespace
-is near its limits or full; the exit code does not depend on that.
-The command works even if no orchestrator is running.`,
+The output names the nodes that have a problem. It also names nodes that hold no data yet, with the
+command that gives them data. Namespaces with the same result share a line.
+
+The output also has these warnings, which do not affect the exit code:
+
+  - other machines can connect to a process without TLS
+  - scheduled backups fail or are overdue
+  - a cluster with TLS does not enforce permissions
+  - a certificate or token expires soon
+  - requests are slow or aborted
+  - a namespace is near its limits, or full`,
 		Example: `  kvctl health
   kvctl health && kvctl put greeting hello
   kvctl health -o json`,

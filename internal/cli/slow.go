@@ -20,14 +20,14 @@ func slowCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 	namespace, since, limit := "", time.Duration(0), 12
 	cmd := &cobra.Command{
 		Use:   "slow",
-		Short: "Say why requests are slow",
-		Long: `Says why requests were slow or aborted, and lists the slowest of each cause: with the command, key,
-user and address, and where the time went. A request is slow if it takes longer than the setting
-slow_request, which is 100ms by default.
+		Short: "Show slow requests, and why they were slow",
+		Long: `Shows why requests were slow or aborted, and lists the slowest requests for each cause: with the
+command, key, user and address, and where the time went. A request is slow if it takes longer than
+the setting slow_request, which is 100ms by default.
 
-Each node keeps its last 1,024 in memory, and of a namespace at most 10 a second for each cause.
-You see the namespaces that you may read. With the right to operate you see all, but the keys only
-of those.`,
+Each node keeps its last 1,024 slow requests in memory, and records at most 10 a second for each
+namespace and cause. You see the requests of the namespaces that you may read. With the permission
+operate you see the requests of all namespaces, but keys only where you may read.`,
 		Example: `  kvctl slow
   kvctl slow -n orders --since 1h --limit 50
   kvctl slow -o json`,

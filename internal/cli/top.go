@@ -32,17 +32,17 @@ func topCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 		Use:   "top",
 		Short: "Show the load of the nodes and namespaces, and the hot keys, live",
 		Long: `Shows the load of each node: CPU as a share of what the process may use (mean of 60 s), memory, the
-reads, writes and scans that it coordinates per second with their p50 and p99 (of the last 30 to 60
-s), and the requests in flight.
+reads, writes and scans that the node coordinates per second with their p50 and p99 latency (of the
+last 30 to 60 s), and the requests in flight.
 
-The namespaces follow whose requests took most time in the last 10 s. There a request counts once
-for each of its keys, IN FLIGHT is how many were under way on average, and SLOW counts those of the
-last minute that kvctl slow explains.
+The next table shows the namespaces whose requests took the most time in the last 10 s. In this
+table, a request counts once for each of its keys. IN FLIGHT is the average number of requests in
+progress. SLOW counts the slow requests of the last minute, which kvctl slow explains.
 
-The hot keys had the most requests in the last 10 to 20 s, and at least as many as shown. Only a
-sample of the requests is counted, so keys with few requests are missing.
+Hot keys are the keys with the most requests in the last 10 to 20 s. Their counts are lower bounds.
+Only a sample of the requests is counted, so keys with few requests are missing.
 
-On a terminal the figures are updated every --interval until you press q or Ctrl-C. Without a
+On a terminal, the figures are updated every --interval until you press q or Ctrl-C. Without a
 terminal, and with --once, -o json or -o yaml, they are printed once. Rates are measured between two
 updates.`,
 		Example: `  kvctl top

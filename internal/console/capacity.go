@@ -91,7 +91,7 @@ func drawWhatIf(l *pageView) (any, error) {
 	}
 	rule := func(name string) string { return settings.Values()[topology.SettingGroup+"."+name] }
 	w := &whatIf{Curve: cmp.Or(l.form.Get("curve"), "day"), Curves: capacity.Names(), Fields: []field{
-		{"peak", "Highest load", "50000"}, {"load-per-node", "Load that fills a node", "10000"},
+		{"peak", "Highest load", "50000"}, {"load-per-node", "Load that saturates a node", "10000"},
 		{"min", "Fewest nodes", rule("min_capacity")}, {"max", "Most nodes", rule("max_capacity")}, {"target-cpu", "Target CPU", rule("target_cpu_utilization")},
 	}}
 	w.Command = "kvctl capacity simulate --curve " + parse.ShellWord(w.Curve)

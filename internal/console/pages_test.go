@@ -243,7 +243,7 @@ func TestNowSaysWhatHealthSays(t *testing.T) {
 func TestWithoutOrchestrators(t *testing.T) {
 	slow.Test(t)
 	simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, s *site) {
-		shows(t, s.get("capacity"), "only people change the number of nodes")
+		shows(t, s.get("capacity"), "the cluster is not scaled automatically")
 		s.Crash("orch1", sim.Kill)
 		time.Sleep(10 * time.Second)
 		s.sameAsHealth("the cluster cannot be changed; every key can be read and written")

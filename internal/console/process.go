@@ -20,8 +20,8 @@ import (
 // Settings are those of a node or an orchestrator for its console.
 type Settings struct {
 	Console string `yaml:"console" onoff:"true" help:"on: admin_listen serves web pages that show the cluster; off: it does not"`
-	Data    string `yaml:"console_data,omitempty" onoff:"true" help:"who gets records from the console without admin_tls; auto: everybody if listen and admin_listen are on loopback; on: everybody; never in a cluster with TLS; off: nobody, also with admin_tls"`
-	Grafana string `yaml:"console_grafana,omitempty" help:"URL that the console links to for longer curves; empty: none"`
+	Data    string `yaml:"console_data,omitempty" onoff:"true" help:"who may read and write records in the console without admin_tls; auto: everybody, if listen and admin_listen are on loopback; on: everybody; neither applies in a cluster with TLS; off: nobody, even with admin_tls"`
+	Grafana string `yaml:"console_grafana,omitempty" help:"URL that the console links to for charts of longer periods; empty: none"`
 }
 
 // Defaults are the default settings.

@@ -107,7 +107,7 @@ func TestPortsThatAskNobody(t *testing.T) {
 		}
 		serve(console.Process{AdminListen: "127.0.0.1:7401"}, topology.AccessOn)
 		for _, page := range []string{s.get(""), s.get("namespaces"), s.get("request"), s.post("action", "put", "key", "k")} {
-			shows(t, page, "the cluster checks rights")
+			shows(t, page, "the cluster checks permissions")
 			hides(t, page, "default", "node2")
 		}
 		if keys := s.Keys(); keys != "" {
@@ -282,7 +282,7 @@ func TestWhichPortsShowRecords(t *testing.T) {
 			{Process: console.Process{Listen: everywhere, AdminListen: everywhere}, setting: "on", header: "Via"},
 			{Process: console.Process{Listen: here, AdminListen: here}, header: "X-Forwarded-For", why: "through a proxy"},
 			{Process: console.Process{Listen: here, AdminListen: here}, setting: "off", why: "console_data"},
-			{Process: console.Process{Listen: here, AdminListen: here}, setting: "on", access: topology.AccessOn, why: "the cluster checks rights"},
+			{Process: console.Process{Listen: here, AdminListen: here}, setting: "on", access: topology.AccessOn, why: "the cluster checks permissions"},
 			{Process: console.Process{Listen: here, AdminListen: everywhere}, why: "other machines can reach this port"},
 			{Process: console.Process{Listen: everywhere, AdminListen: everywhere}, why: "other machines can reach this port"},
 			{Process: console.Process{Listen: everywhere, AdminListen: here}, why: "this node serves other machines"},

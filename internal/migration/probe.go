@@ -35,7 +35,7 @@ func (m mark) covers(offsets []int64) bool {
 const probeInterval = 100 * time.Millisecond
 
 // errShutdown ends a session, because the server would wait in vain for the follower to acknowledge its exact offset.
-var errShutdown = errors.New("a server of Redis is shutting down")
+var errShutdown = errors.New("a Redis server is shutting down")
 
 // prober makes the marks of a session.
 type prober struct {

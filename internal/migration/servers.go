@@ -144,7 +144,7 @@ func (r *Redis) dial(ctx context.Context, host string, u url.URL) (conn Conn, er
 			return conn.raw, err
 		}))
 	if _, is := errors.AsType[x509.UnknownAuthorityError](err); is {
-		err = fmt.Errorf("%w: name the authority with --redis-ca", err)
+		err = fmt.Errorf("%w: name the certificate authority (CA) with --redis-ca", err)
 	}
 	if err != nil {
 		return Conn{}, fmt.Errorf("cannot connect to %s: %w", r.name(host), err)

@@ -53,7 +53,7 @@ func (s *spool) fill(from io.Reader) {
 		var n int
 		if n, err = from.Read(buffer); n > 0 {
 			if last, err = s.append(last, buffer[:n]); err != nil {
-				err = permanent{fmt.Errorf("cannot keep what Redis sends: %w; set TMPDIR to a directory with room for its snapshot", err)}
+				err = permanent{fmt.Errorf("cannot keep what Redis sends: %w; set TMPDIR to a directory with enough disk space for its snapshot", err)}
 			}
 		}
 	}

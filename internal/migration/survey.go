@@ -140,7 +140,7 @@ func (s *Survey) add(ctx context.Context, r *Redis, e *entry, stock map[[2]strin
 	case partition.None.Reserves([]byte(e.key)):
 		s.refuse(key, "it begins with eight bytes 0xFF, which are reserved: rename it")
 	case longest > maxValueBytes:
-		s.refuse(key, fmt.Sprintf("it has a text of %d bytes, and no cluster takes more than 16 MiB", longest))
+		s.refuse(key, fmt.Sprintf("it has a string of %d bytes, and no cluster accepts more than 16 MiB", longest))
 	default:
 		s.LongestBytes = max(s.LongestBytes, longest)
 	}
@@ -201,7 +201,7 @@ func (s *Survey) ask(conn redis.Conn, r *Redis) {
 		s.Notes = append(s.Notes, "the server is a replica of "+primary+": it knows only the commands that it replicates, and to confirm a switch, --follow has to reach that primary, too, with the same login")
 	}
 	if r.Mode == "cluster" {
-		s.Notes = append(s.Notes, "Kvasir has no Cluster mode: programs connect to it as to a single Redis")
+		s.Notes = append(s.Notes, "Kvasir has no Cluster mode: applications connect to it as to a single Redis")
 	}
 	_, err = conn.Do("psync") // it lacks its arguments, which only a server that has the command can say
 	_, other := conn.Do("replconf", "capa", "eof")

@@ -33,9 +33,9 @@ import (
 // namespaces, limits and health checks, are in the topology. The help tags describe the settings, and DefaultsFor has
 // their defaults. An advertised address defaults to the listen address, which must then name a host.
 type Config struct {
-	Name          string   `yaml:"name" help:"how people call the node (required)"`
-	Zone          string   `yaml:"zone" help:"failure domain replicas are spread over; may be another one at the next start"`
-	Region        string   `yaml:"region,omitempty" help:"region of the node, in a cluster with the setting regions; default: that of the other nodes of its zone"`
+	Name          string   `yaml:"name" help:"name of the node (required)"`
+	Zone          string   `yaml:"zone" help:"failure domain of the node, such as a rack or availability zone; replicas are spread over zones; may change between starts"`
+	Region        string   `yaml:"region,omitempty" help:"region of the node, in a cluster with the setting regions; default: the region of the other nodes of its zone"`
 	Role          string   `yaml:"role" help:"data, or reporting: hold copies for reports only, and serve no reads and writes; a data directory keeps its role"`
 	DataDir       string   `yaml:"data_dir" help:"data directory (required)"`
 	Orchestrators []string `yaml:"orchestrators" help:"gRPC addresses of orchestrators, host:port (required)"`
@@ -43,34 +43,34 @@ type Config struct {
 	Listen          string   `yaml:"listen" help:"host:port for clients and nodes (gRPC)"`
 	AdminListen     string   `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
 	GossipListen    string   `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
-	RedisListen     string   `yaml:"redis_listen,omitempty" help:"host:port for clients of Redis, such as 0.0.0.0:7404; empty: none"`
+	RedisListen     string   `yaml:"redis_listen,omitempty" help:"host:port for Redis clients, such as 0.0.0.0:7404; empty: none"`
 	HTTPListen      string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
-	HTTPHosts       []string `yaml:"http_hosts,omitempty" help:"names to which http_listen answers without TLS, besides addresses, localhost and the host of advertise"`
-	Advertise       string   `yaml:"advertise" help:"host:port others reach listen by (default: listen)"`
-	AdminAdvertise  string   `yaml:"admin_advertise" help:"host:port others reach admin_listen by"`
-	GossipAdvertise string   `yaml:"gossip_advertise" help:"host:port others reach gossip_listen by"`
+	HTTPHosts       []string `yaml:"http_hosts,omitempty" help:"host names that http_listen accepts without TLS, besides IP addresses, localhost and the host of advertise"`
+	Advertise       string   `yaml:"advertise" help:"host:port at which others reach listen (default: listen)"`
+	AdminAdvertise  string   `yaml:"admin_advertise" help:"host:port at which others reach admin_listen"`
+	GossipAdvertise string   `yaml:"gossip_advertise" help:"host:port at which others reach gossip_listen"`
 
-	CacheBytes          int64         `yaml:"cache_bytes" help:"block cache, in bytes; by default smaller with less than 1 GiB of memory, and larger with more than 2 GiB"`
-	RecordCacheBytes    int64         `yaml:"record_cache_bytes" help:"cache of records that are read often or were written lately, in bytes; 0: none"`
-	MemTableBytes       int64         `yaml:"memtable_bytes" help:"one memtable, in bytes"`
+	CacheBytes          int64         `yaml:"cache_bytes" help:"size of the block cache, in bytes; by default smaller with less than 1 GiB of memory, and larger with more than 2 GiB"`
+	RecordCacheBytes    int64         `yaml:"record_cache_bytes" help:"size of the cache of records that are read often or were written recently, in bytes; 0: none"`
+	MemTableBytes       int64         `yaml:"memtable_bytes" help:"size of one memtable, in bytes"`
 	MinBlobBytes        int           `yaml:"min_blob_bytes,omitempty" help:"size from which records go to blob files: faster writes, slower scans and backups; 0: from 2 MiB"`
-	CPULimit            float64       `yaml:"cpu_limit" help:"cores that count as full use; 0: what the control groups (cgroups) allow, or all cores"`
-	MinFreeDiskBytes    int64         `yaml:"min_free_disk_bytes" help:"free space below which writes are refused; 0: a twentieth of the disk, at most 1 GiB"`
-	ScrubCycle          time.Duration `yaml:"scrub_cycle" help:"how often all data on disk are read to find bit rot"`
-	ScrubBytesPerSecond int64         `yaml:"scrub_bytes_per_second" help:"bytes a second that are read at least to find bit rot"`
+	CPULimit            float64       `yaml:"cpu_limit" help:"CPU cores that count as 100% utilization; 0: what the control groups (cgroups) allow, or all cores"`
+	MinFreeDiskBytes    int64         `yaml:"min_free_disk_bytes" help:"free disk space below which writes are refused; 0: a twentieth of the disk, at most 1 GiB"`
+	ScrubCycle          time.Duration `yaml:"scrub_cycle" help:"how often all data on disk is read to find bit rot"`
+	ScrubBytesPerSecond int64         `yaml:"scrub_bytes_per_second" help:"minimum rate at which data is read to find bit rot, in bytes per second"`
 	// The node receives less than MoveBytesPerSecond, down to 1 MiB, while commits are slow: they take more than twice as long
 	// as usual, and at least MoveCommitDelay longer. With a delay of 0, slow commits are ignored.
-	MoveBytesPerSecond int           `yaml:"move_bytes_per_second" help:"bytes a second that are taken in at most when vnodes move here"`
-	MoveCommitDelay    time.Duration `yaml:"move_commit_delay" help:"by how much longer commits may take before less is taken in; 0: any"`
+	MoveBytesPerSecond int           `yaml:"move_bytes_per_second" help:"maximum rate at which the node receives data that moves to it, in bytes per second"`
+	MoveCommitDelay    time.Duration `yaml:"move_commit_delay" help:"how much slower commits may become before the node throttles data that moves to it; 0: no limit"`
 
-	DiskStallAfter time.Duration `yaml:"disk_stall_after" help:"how long a sync may take before the node serves nothing until the disk goes on"`
-	DrainTimeout   time.Duration `yaml:"drain_timeout" help:"how long a stop waits for requests"`
-	ReadyWhen      string        `yaml:"ready_when,omitempty" help:"when /readyz answers 200 after a start: serving, or caught_up: once the node also has what it missed"`
-	OnRemoved      string        `yaml:"on_removed,omitempty" help:"what a node does that the cluster has removed: exit at its next start, or start_over with an empty data directory"`
+	DiskStallAfter time.Duration `yaml:"disk_stall_after" help:"how long a disk sync may take before the node stops serving requests, until the disk responds again"`
+	DrainTimeout   time.Duration `yaml:"drain_timeout" help:"how long a shutdown waits for requests in progress"`
+	ReadyWhen      string        `yaml:"ready_when,omitempty" help:"when /readyz answers 200 after a start: serving, or caught_up: once the node also has the writes that it missed"`
+	OnRemoved      string        `yaml:"on_removed,omitempty" help:"what the node does if the cluster has removed it: exit at its next start, or start_over with an empty data directory"`
 	// TLS names three PEM files, or none. It protects gRPC and Raft. Gossip is protected by GossipKey.
 	TLS           secure.TLSFiles `yaml:"tls"`
-	AdminTLS      string          `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it asks nobody; auto: on if the process has TLS"`
-	BackupKeyFile string          `yaml:"backup_key_file,omitempty" help:"file with the key of kvctl backup key, by which regular backups are encrypted; the same on every node"`
+	AdminTLS      string          `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it needs no login; auto: on if the process has TLS"`
+	BackupKeyFile string          `yaml:"backup_key_file,omitempty" help:"file with the key that encrypts scheduled backups (see kvctl backup key); the same on every node"`
 	GossipKey     string          `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
 
 	// The fields below are set by the program, not by the operator.

@@ -130,7 +130,7 @@ func (n *Node) connectGateways(ctx context.Context) {
 			return
 		}
 		if ctx.Err() == nil {
-			n.cfg.Logger.Warn("cannot serve clients of Redis and HTTP yet", "err", err)
+			n.cfg.Logger.Warn("cannot serve Redis and HTTP clients yet", "err", err)
 		}
 		if !chans.Await(ctx, time.After(time.Second)) {
 			return

@@ -49,15 +49,15 @@ func (n *Node) addSlowness(s *adminv1.NodeStatus) {
 }
 
 func (n *Node) registerSlownessMetrics() {
-	n.gauge("node", "slow_disk_seconds", "How long a sync takes while the disk keeps being slow, and otherwise 0.", func() float64 {
+	n.gauge("node", "slow_disk_seconds", "Duration of a disk sync while the disk is persistently slow, otherwise 0.", func() float64 {
 		disk, _ := n.chronicSlowness()
 		return disk.Delay.Seconds()
 	})
-	n.gauge("node", "slow_network_seconds", "How long a round trip to most other nodes takes while it keeps being much slower than theirs, and otherwise 0.", func() float64 {
+	n.gauge("node", "slow_network_seconds", "Round-trip time to most other nodes while it is persistently much longer than theirs, otherwise 0.", func() float64 {
 		_, network := n.chronicSlowness()
 		return network.Delay.Seconds()
 	})
-	n.flag("node", "avoided", "1 while proposals and clients go to other nodes, because this one is much slower.", func() bool { return n.peers.Slow(n.id.Incarnation) })
+	n.flag("node", "avoided", "1 while consensus rounds and clients are sent to other nodes, because this node is much slower.", func() bool { return n.peers.Slow(n.id.Incarnation) })
 }
 
 // awaitReservation returns when the timestamps that the last process has reserved are no longer in the future.

@@ -57,7 +57,7 @@ func (n *Node) servingState() (adminv1.NodeStatus_State, string) {
 		return adminv1.NodeStatus_STATE_SERVING, *why
 	}
 	if s := n.topologies.PendingSeal(); s != nil {
-		return adminv1.NodeStatus_STATE_SERVING, fmt.Sprintf("sealed: waits for the orchestrators of generation %d, of recovery %s (kvctl recover goes on with it)", s.GetGeneration(), s.GetRecovery())
+		return adminv1.NodeStatus_STATE_SERVING, fmt.Sprintf("sealed: waits for the orchestrators of generation %d, of recovery %s (kvctl recover continues it)", s.GetGeneration(), s.GetRecovery())
 	}
 	return adminv1.NodeStatus_STATE_SERVING, ""
 }

@@ -59,8 +59,8 @@ const (
 
 var (
 	slotsDesc   = prometheus.NewDesc("kvasir_node_slots", "Vnode slots of this node.", nil, nil)
-	recordsDesc = prometheus.NewDesc("kvasir_node_records", "Records of the vnodes that this node is an endpoint of, tombstones included, about.", nil, nil)
-	bytesDesc   = prometheus.NewDesc("kvasir_node_data_bytes", "Bytes of keys and records of the vnodes that this node is an endpoint of, about.", nil, nil)
+	recordsDesc = prometheus.NewDesc("kvasir_node_records", "Approximate number of records in the vnodes that this node holds, including tombstones.", nil, nil)
+	bytesDesc   = prometheus.NewDesc("kvasir_node_data_bytes", "Approximate bytes of keys and records in the vnodes that this node holds.", nil, nil)
 )
 
 func (c *usageCollector) Describe(out chan<- *prometheus.Desc) {

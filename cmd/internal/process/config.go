@@ -399,7 +399,7 @@ func exact(from, to reflect.Value) (any, error) {
 		}
 	case to.Kind() == reflect.String:
 		if !isText {
-			return nil, errors.New("the value is not a text: put it in quotes") // it may be a secret
+			return nil, errors.New("the value is not a string: put it in quotes") // it may be a secret
 		}
 		if strings.TrimSpace(text) != text {
 			return nil, errors.New("the value begins or ends with white space")

@@ -141,7 +141,7 @@ func TestBadConfiguration(t *testing.T) {
 		{"bad flag", "", nil, []string{"--wait", "soon"}, "wait"},
 		{"a duration without a unit", "wait: 10\n", nil, nil, "10 has no unit: want for example 10s"},
 		{"the same in the environment", "", []string{"PROG_WAIT=10"}, nil, "wait"},
-		{"a truth for a text", "name: true\n", nil, nil, "'name' the value is not a text"},
+		{"a truth for a text", "name: true\n", nil, nil, "'name' the value is not a string"},
 		{"a number for a text", "name: 010\n", nil, nil, "name"},
 		{"a truth for a number", "count: true\n", nil, nil, "true is not a number"},
 		{"a part of one", "count: 1.5\n", nil, nil, "1.5 is not a whole number"},

@@ -105,11 +105,13 @@ func (p Program[C]) command(stdout, stderr io.Writer, environ func() []string) *
 		Use: p.Name, Short: p.Short, Args: noArgs, SilenceErrors: true, SilenceUsage: true,
 		Long: fmt.Sprintf(`%[1]s.
 
-Settings come from --config, then from environment variables (%[2]sDATA_DIR for
-data_dir, %[2]sLOG__LEVEL for log.level), then from flags, which win.
-An empty variable counts as not set, unless its setting may be empty. Only the
-file can contain lists of tables. Unknown settings and flags are refused,
-unknown environment variables are ignored with a warning.`, p.Short, p.EnvPrefix),
+Settings come from the file of --config, then from environment variables, then
+from flags. A later source overrides an earlier one. The variable for data_dir
+is %[2]sDATA_DIR, and the one for log.level is %[2]sLOG__LEVEL.
+
+An empty variable counts as not set, unless its setting may be empty. Lists of
+tables can be set only in the file. Unknown settings and flags are refused.
+Unknown environment variables are ignored with a warning.`, p.Short, p.EnvPrefix),
 	}
 	root.SetOut(stdout)
 	root.SetErr(stderr)
@@ -250,10 +252,10 @@ func (p Program[C]) serve(ctx context.Context, s settings[C], file string, stder
 }
 
 func (p Program[C]) configCommands(read func() (settings[C], error)) *cobra.Command {
-	parent := &cobra.Command{Use: "config", Short: "Check or print the settings that a start would use"}
+	parent := &cobra.Command{Use: "config", Short: "Validate or print the configuration, without starting the server"}
 	var cluster uint32
 	validate := &cobra.Command{
-		Use: "validate", Short: "Check the settings and the files that they name; exit code 2 if one is bad", Args: noArgs,
+		Use: "validate", Short: "Validate the settings and the files that they name; exit code 2 if one is invalid", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := topology.Version(cluster).CheckSupported(topology.MaxVersion); err != nil {
 				return badInput{err}
@@ -327,7 +329,7 @@ func document(cfg any) (*yaml.Node, error) {
 // container` has none, because its node has a file of its own.
 func (p Program[C]) healthCommand(read func() (settings[C], error)) *cobra.Command {
 	return &cobra.Command{
-		Use: "health", Short: "Ask the running server whether it serves; exit code 1 if it does not", Args: noArgs,
+		Use: "health", Short: "Check whether the running server is ready; exit code 1 if it is not", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := read()
 			if err != nil {

@@ -33,7 +33,7 @@ func endInTime(ctx context.Context, timeout time.Duration, serve func() error) e
 
 func (p Program[C]) stopNowCommand(read func() (settings[C], error)) *cobra.Command {
 	return &cobra.Command{
-		Use: "stop-now", Short: "Let the running server stop although it waits for others (stop_wait); requests may then fail", Args: cobra.NoArgs,
+		Use: "stop-now", Short: "Make a server that is waiting to stop (stop_wait) stop now; requests may then fail", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := read()
 			if err != nil {

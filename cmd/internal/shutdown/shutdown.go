@@ -35,7 +35,7 @@ const (
 
 // StopSettings are those of this package in the configuration of a program.
 type StopSettings struct {
-	StopWait time.Duration `yaml:"stop_wait,omitempty" help:"how long a process that is told to stop continues to serve while another replica or orchestrator is down"`
+	StopWait time.Duration `yaml:"stop_wait,omitempty" help:"how long a process that is told to stop keeps serving requests while another replica or orchestrator is down"`
 }
 
 // Validate returns an error for an impossible value.

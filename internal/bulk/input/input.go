@@ -70,7 +70,7 @@ func (u unpacking) Read(p []byte) (int, error) {
 // signatures are the first bytes of files that contain no records, with their names.
 var signatures = []struct{ begin, name, advice string }{
 	{"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "an old Excel workbook", "save the sheet as CSV UTF-8"},
-	{"%PDF-", "a PDF", "export the table from the program that made it"},
+	{"%PDF-", "a PDF", "export the table from the application that made it"},
 	{"SQLite format 3\x00", "an SQLite database", "write the table with: sqlite3 -csv -header FILE 'select …'"},
 	{"PGDMP", "a dump of PostgreSQL", "write the table with \\copy … csv header"},
 	{"Obj\x01", "an Avro file", "convert it to JSON lines first"},

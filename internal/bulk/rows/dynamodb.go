@@ -30,7 +30,7 @@ func attribute(v gjson.Result) (kind string, value gjson.Result, err error) {
 		})
 	}
 	if fits := attributeTypes[kind]; fields != 1 || fits == nil || !fits(value) {
-		return "", value, fmt.Errorf("%s is no value of DynamoDB", shortJSON([]byte(v.Raw)))
+		return "", value, fmt.Errorf("%s is not a DynamoDB value", shortJSON([]byte(v.Raw)))
 	}
 	return kind, value, nil
 }
@@ -89,7 +89,7 @@ func appendValues(dst []byte, kind string, value gjson.Result) (_ []byte, err er
 			dst, err = appendNumber(dst, inner)
 		default:
 			if !isString(inner) {
-				err = fmt.Errorf("%s is no text", shortJSON([]byte(inner.Raw)))
+				err = fmt.Errorf("%s is not a string", shortJSON([]byte(inner.Raw)))
 			}
 			dst = appendString(dst, inner.Str)
 		}
@@ -100,7 +100,7 @@ func appendValues(dst []byte, kind string, value gjson.Result) (_ []byte, err er
 
 func appendNumber(dst []byte, v gjson.Result) ([]byte, error) {
 	if !isString(v) || v.Str == "" || v.Str[0] != '-' && (v.Str[0] < '0' || v.Str[0] > '9') || !json.Valid([]byte(v.Str)) {
-		return dst, fmt.Errorf("%s is no number", shortJSON([]byte(v.Raw)))
+		return dst, fmt.Errorf("%s is not a number", shortJSON([]byte(v.Raw)))
 	}
 	return append(dst, v.Str...), nil
 }
@@ -151,7 +151,7 @@ func plainAttribute(item gjson.Result, name string) (kind string, out []byte, er
 func (r *Foreign) item(raw json.RawMessage) (rec Record, err error) {
 	f, item := r.fields, gjson.ParseBytes(raw)
 	if !item.IsObject() {
-		return rec, fmt.Errorf("%s is no item of DynamoDB", shortJSON(raw))
+		return rec, fmt.Errorf("%s is not a DynamoDB item", shortJSON(raw))
 	}
 	if f.Key == "" {
 		return rec, Ambiguous("the items of DynamoDB do not say which attribute is the key: name it with --key-field, or both parts of the key as in --key-field PARTITION,SORT (the first item has %s)", attributeNames(item))
@@ -166,7 +166,7 @@ func (r *Foreign) item(raw json.RawMessage) (rec Record, err error) {
 			return rec, err
 		}
 		if kind != "S" && kind != "N" && kind != "B" {
-			return rec, fmt.Errorf("attribute %q is no text, number or bytes, and so no key", name)
+			return rec, fmt.Errorf("attribute %q is not a string, a number or bytes, so it cannot be a key", name)
 		}
 		if i > 0 {
 			rec.Key = append(rec.Key, '/')

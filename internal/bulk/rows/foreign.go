@@ -247,7 +247,7 @@ func (r *Foreign) Omissions() (out []string) {
 // Notes returns other remarks about such a file.
 func (r *Foreign) Notes() (out []string) {
 	if r.unordered {
-		out = append(out, "the sort key is a number, but scans order keys as text, with 10 before 9: use --sort-digits 20 to keep the order by leading zeros")
+		out = append(out, "the sort key is a number, but scans order keys as strings, with 10 before 9: use --sort-digits 20 to keep the order by leading zeros")
 	}
 	if r.origin == Etcd && r.rows > 0 && r.valued == 0 {
 		out = append(out, "no key of the file has a value: if they have values in etcd, export them again without --keys-only")

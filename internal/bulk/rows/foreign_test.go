@@ -65,7 +65,7 @@ func TestForeign(t *testing.T) {
 		"dynamodb, from S3": {
 			`{"Item":{"id":{"S":"a"},"ttl":{"N":"2000000060"}}}` + "\n" + `{"Item":{"id":{"S":"b"}}}` + "\n" + `{"Item":{"id":{"S":"c"},"ttl":{"N":"0"}}}` + "\n" + `{"Item":{"id":{"M":{}}}}` + "\n" + `{"Item":{"id":{"N":"1x"}}}`,
 			rows.ForeignFields{Fields: rows.Fields{Key: "id", Value: "id"}, Expires: "ttl"}, "DynamoDB",
-			[]string{"1 a=a until 2000000060", "2 b=b never", "3 c=c never", `4 !attribute "id" is no text`, `5 !"1x" is no number`}, "",
+			[]string{"1 a=a until 2000000060", "2 b=b never", "3 c=c never", `4 !attribute "id" is not a string`, `5 !"1x" is not a number`}, "",
 		},
 		"dynamodb, pages":      {`{"Items":[{"id":{"S":"a"}}],"NextToken":"x"}{"Items":[{"id":{"S":"b"}}]}`, key("id"), "DynamoDB", []string{`1 a={"id":"a"}`, `1 b={"id":"b"}`}, ""},
 		"dynamodb, a part":     {`{"Items":[],"LastEvaluatedKey":{"id":{"S":"a"}}}`, key("id"), "DynamoDB", nil, "there are further records"},

@@ -97,7 +97,7 @@ func text(name string, raw json.RawMessage) ([]byte, error) {
 		err := json.Unmarshal(raw, &s)
 		return []byte(s), err
 	case raw[0] == 'n':
-		return nil, fmt.Errorf("%q is null, which cannot be stored: leave the row out, or write \"\" for an empty text", name)
+		return nil, fmt.Errorf("%q is null, which cannot be stored: leave the row out, or write \"\" for an empty string", name)
 	}
 	var out bytes.Buffer
 	err := json.Compact(&out, raw)

@@ -29,7 +29,7 @@ type accessChange struct {
 func (c *accessChange) addFlags(cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "only show what would change")
 	cmd.Flags().Uint64Var(&c.ifVersion, "if-version", 0,
-		"refuse the change unless users and rights are at this version (see kvctl user history); 0 for any")
+		"refuse the change unless users and permissions are at this version (see kvctl user history); 0 for any")
 	return cmd
 }
 
@@ -74,9 +74,9 @@ func (c *accessChange) print(ctx context.Context, r *adminv1.ChangeAccessRequest
 	})
 }
 
-const grantWords = `RIGHTS are read, write, report and manage for the namespace that -n names, or with -n '*' for all,
-also later ones; and operate for the cluster as a whole. Write several with commas. operate does not
-include the others.`
+const grantWords = `PERMISSIONS is a list, separated by commas. read, write, report and manage apply to the namespace
+that -n names. With -n '*' they apply to all namespaces, including future ones. operate applies to
+the cluster as a whole, and does not include the other permissions.`
 
 // grantCommand returns a command that grants rights to a user or role, or revokes them.
 func grantCommand(
@@ -90,14 +90,14 @@ func grantCommand(
 			return s, nil
 		}
 		return s, topology.CheckName("namespace", s)
-	}}, "namespace", "n", "namespace that the rights are for; '*' for all")
+	}}, "namespace", "n", "namespace that the permissions apply to; '*' for all")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		rights, err := topology.ParseRights(args[1])
 		if err != nil {
 			return terminal.UsageError{Err: err}
 		}
 		if cmd.Flags().Changed("namespace") && namespace != topology.AllNamespaces && rights&topology.Operate != 0 {
-			return terminal.Usagef("operate is a right for the whole cluster, not for a namespace: leave out -n, or name operate in a command of its own")
+			return terminal.Usagef("operate is a permission for the whole cluster, not for a namespace: leave out -n, or name operate in a command of its own")
 		}
 		var edits []*adminv1.AccessEdit
 		add := func(namespace string, rights topology.Rights) {

@@ -23,8 +23,8 @@ func RoleAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 		RunE: func(cmd *cobra.Command, args []string) error {
 			edit := connect.OfRole(args[0])
 			edit.Edit = &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}
-			c.next = fmt.Sprintf("give it rights with: kvctl role grant %[1]s read -n NAMESPACE\n"+
-				"and to users with:   kvctl user role give USER %[1]s\n", args[0])
+			c.next = fmt.Sprintf("grant it permissions with: kvctl role grant %[1]s read -n NAMESPACE\n"+
+				"give it to users with:     kvctl user role give USER %[1]s\n", args[0])
 			return c.apply(cmd.Context(), edit)
 		},
 	})
@@ -34,8 +34,8 @@ func RoleRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(term.AddYes(&cobra.Command{
 		Use: "rm ROLE", Short: "Remove a role, and take it from all users",
-		Long: `Removes a role, and takes it from all users who have it. On a terminal the command asks first;
-elsewhere --yes is required.`,
+		Long: `Removes a role, and takes it from all users who have it. On a terminal, the command asks for
+confirmation. Without a terminal, --yes is required.`,
 		Example: "  kvctl role rm readers --yes",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !term.Yes && !c.dryRun {
@@ -70,16 +70,16 @@ func haveIt(users int) string {
 
 func RoleGrant(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return grantCommand(term, cluster, &cobra.Command{
-		Use: "grant ROLE RIGHTS", Short: "Give a role rights, and so all users who have it",
-		Long:    "Gives a role rights, in addition to those that it has.\n\n" + grantWords,
+		Use: "grant ROLE PERMISSIONS", Short: "Grant permissions to a role, and so to all users who have the role",
+		Long:    "Grants permissions to a role, in addition to the permissions that it has.\n\n" + grantWords,
 		Example: "  kvctl role grant readers read -n '*'",
 	}, connect.OfRole, connect.SetGrant)
 }
 
 func RoleRevoke(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return grantCommand(term, cluster, &cobra.Command{
-		Use: "revoke ROLE RIGHTS", Short: "Take back rights of a role",
-		Long:    "Takes back rights of a role.\n\n" + grantWords,
+		Use: "revoke ROLE PERMISSIONS", Short: "Revoke permissions of a role",
+		Long:    "Revokes permissions of a role.\n\n" + grantWords,
 		Example: "  kvctl role revoke readers read -n '*'",
 	}, connect.OfRole, setRevoke)
 }
@@ -96,7 +96,7 @@ func RoleLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 			if err != nil {
 				return err
 			}
-			t := display.NewTable("NAME", "RIGHTS", ">USERS")
+			t := display.NewTable("NAME", "PERMISSIONS", ">USERS")
 			for _, r := range v.GetRoles() {
 				t.Add(r.GetName(), grantsText(v.grants(r.GetGrants())), len(v.usersWith(r.GetName())))
 			}
@@ -107,7 +107,7 @@ func RoleLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 
 func RoleShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
-		Use: "show ROLE", Short: "Show the rights of a role, and who has it", Example: "  kvctl role show readers",
+		Use: "show ROLE", Short: "Show the permissions of a role, and the users who have the role", Example: "  kvctl role show readers",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, err := viewAccess(cmd.Context(), cluster)
 			if err != nil {
@@ -119,7 +119,7 @@ func RoleShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comma
 			}
 			return term.Print(v.roleDoc(r), func(w io.Writer) {
 				users := cmp.Or(strings.Join(v.usersWith(r.GetName()), ", "), "-")
-				display.Fields(w, "name", r.GetName(), "rights", grantsText(v.grants(r.GetGrants())), "users", users)
+				display.Fields(w, "name", r.GetName(), "permissions", grantsText(v.grants(r.GetGrants())), "users", users)
 			})
 		},
 	}

@@ -22,16 +22,18 @@ import (
 const defaultAuthority = "tls"
 
 func authorityFlag(cmd *cobra.Command, dir *string) {
-	cmd.Flags().StringVar(dir, "dir", defaultAuthority, "directory of the authority")
+	cmd.Flags().StringVar(dir, "dir", defaultAuthority, "directory of the certificate authority (CA)")
 }
 
 func TLSInit(term *terminal.Terminal, _ *connect.Connection) *cobra.Command {
 	var dir, name string
 	cmd := &cobra.Command{
-		Use: "init", Short: "Create the authority that signs a cluster's certificates",
-		Long: `Creates an authority in a new directory. Every process and client gets its certificate, ca.pem. Its
-key, ca.key, stays where it is, because it can issue certificates for every node and user. Keep a
-copy in a safe place. An authority is valid for ten years, and is never replaced by this command.`,
+		Use: "init", Short: "Create the certificate authority (CA) that signs a cluster's certificates",
+		Long: `Creates a certificate authority (CA) in a new directory. Every process and client needs the CA's
+certificate, ca.pem. The CA's key, ca.key, must stay in the directory, because it can issue
+certificates for every node and user. Keep a copy of the key in a safe place.
+
+A CA is valid for ten years. This command never replaces an existing CA.`,
 		Example: "  kvctl tls init\n  kvctl tls init --dir ~/kvasir/tls --cluster shop",
 		RunE: func(*cobra.Command, []string) error {
 			a, err := authority.Create(dir, name)
@@ -43,7 +45,7 @@ copy in a safe place. An authority is valid for ten years, and is never replaced
 			}
 			d := display.Object{"cluster", a.Cluster, "ca", a.CertFile(), "key", a.KeyFile(), "expires_at", display.TimeDoc(a.Expires.UnixMilli())}
 			return term.Print(d, func(w io.Writer) {
-				fmt.Fprintf(w, `created an authority for cluster %s, valid until %s
+				fmt.Fprintf(w, `created a certificate authority (CA) for cluster %s, valid until %s
 
 %s is for every process and client. Keep %s secret, and off the cluster's machines.
 Next, for each machine: kvctl tls issue node NAME --host HOST%s
@@ -86,18 +88,19 @@ func TLSIssue(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comma
 	var valid time.Duration
 	cmd := &cobra.Command{
 		Use: "issue node|client NAME", Short: "Issue a certificate, or renew one",
-		Long: `Issues a certificate. Its directory contains all that the process or client needs: kvasir.pem,
-kvasir.key and ca.pem.
+		Long: `Issues a certificate. The certificate's directory contains all files that the process or client
+needs: kvasir.pem, kvasir.key and ca.pem.
 
-A node certificate is for the nodes and orchestrators of a machine: they share it. --host names the
-hosts in their addresses, as others reach them. localhost is always added. A client certificate is
-for the user NAME: a person or an application.
+A node certificate is shared by the nodes and orchestrators of one machine. --host lists the host
+names and addresses at which others reach that machine. localhost is always added. A client
+certificate identifies the user NAME, who is a person or an application.
 
-If there is a certificate with the name, it is renewed: its files are replaced, and it keeps its
-hosts unless --host names others. Processes and clients use new files without a restart.
+If a certificate with the name exists, the command renews it and replaces its files. The certificate
+keeps its hosts unless --host names others. Processes and clients use the new files without a
+restart.
 
-Without --dir, and without an authority in tls, it uses the one that issued your own certificate,
-such as that of kvctl dev --secure.`,
+Without --dir, the command uses the certificate authority (CA) in the directory tls. If there is
+none, it uses the CA that issued your own certificate, such as the CA of kvctl dev --secure.`,
 		Example: `  kvctl tls issue node kv1 --host kv1,10.0.0.11
   kvctl tls issue node kv1
   kvctl tls issue client alice`,

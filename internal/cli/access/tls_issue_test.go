@@ -19,9 +19,9 @@ func TestTLSCommands(t *testing.T) {
 		t.Helper()
 		return clitest.Run(t, func(*cli.App) {}, append([]string{"tls"}, args...)...)
 	}
-	run("issue", "node", "kv1", "--host", "kv1").Want(t, 1, "there is no authority in tls: create one with kvctl tls init")
-	run("init", "--cluster", "shop").Want(t, 0, "created an authority for cluster shop", "tls/ca.key secret", "kvctl tls issue node NAME --host HOST\n")
-	run("init").Want(t, 1, "there is already an authority in tls", "never replaced")
+	run("issue", "node", "kv1", "--host", "kv1").Want(t, 1, "there is no certificate authority (CA) in tls: create one with kvctl tls init")
+	run("init", "--cluster", "shop").Want(t, 0, "created a certificate authority (CA) for cluster shop", "tls/ca.key secret", "kvctl tls issue node NAME --host HOST\n")
+	run("init").Want(t, 1, "there is already a certificate authority (CA) in tls", "never replaced")
 	run("issue", "node", "kv1").Want(t, 2, "--host is missing")
 	run("issue", "node", "kv1", "--host", "kv1,10.0.0.11").Want(t, 0, "issued the certificate of node kv1 for kv1, localhost, 10.0.0.11, 127.0.0.1, ::1", "tls.cert")
 	run("issue", "node", "kv1").Want(t, 0, "renewed the certificate of node kv1 for kv1,", "without a restart")

@@ -21,12 +21,15 @@ func TLSRevoke(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comm
 	change := accessChange{term: term, cluster: cluster}
 	var undo bool
 	cmd := &cobra.Command{
-		Use: "revoke FILE", Short: "Refuse a certificate before it expires",
+		Use: "revoke FILE", Short: "Revoke a certificate before it expires",
 		Long: `Makes the cluster refuse a certificate, for example because its key was stolen. Connections that use
-it end at once, whatever the setting access is.
+the certificate are closed at once, regardless of the setting access.
 
-If the file is lost, remove the user with kvctl user rm, or issue certificates of a new authority.
---undo accepts a certificate again. It takes FILE, or a fingerprint that kvctl tls revoked lists.`,
+If you no longer have the certificate's file, remove the user with kvctl user rm, or issue
+certificates from a new certificate authority (CA).
+
+--undo accepts a revoked certificate again. It takes FILE, or a fingerprint that kvctl tls revoked
+lists.`,
 		Example: `  kvctl tls revoke tls/client/alice/kvasir.pem
   kvctl tls revoke tls/client/alice/kvasir.pem --undo
   kvctl tls revoke 9f86d081 --undo`,
@@ -100,7 +103,7 @@ func revokedCertificates(cmd *cobra.Command, cluster *connect.Connection) ([]*to
 
 func TLSRevoked(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
-		Use: "revoked", Short: "List the certificates that the cluster refuses", Example: "  kvctl tls revoked",
+		Use: "revoked", Short: "List the revoked certificates", Example: "  kvctl tls revoked",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			all, err := revokedCertificates(cmd, cluster)
 			if err != nil {

@@ -23,9 +23,11 @@ func UserAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(&cobra.Command{
 		Use: "add USER", Short: "Add a user",
-		Long: `Adds a person or an application that the cluster is to know. The name is the one in the user's
-certificate: that of kvctl tls issue client, else its first URI, else its common name. A new user
-has no rights.`,
+		Long: `Adds a user, who is a person or an application. A new user has no permissions.
+
+If the user logs in with a certificate, the user's name must match the name in the certificate. That
+is the name given to kvctl tls issue client. For other certificates it is the first URI, or else the
+common name.`,
 		Example: `  kvctl user add alice
   kvctl user add shop-backend`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -35,7 +37,7 @@ has no rights.`,
 			}
 			edit.Edit = &adminv1.AccessEdit_Add{Add: &adminv1.AddEdit{}}
 			c.next = fmt.Sprintf(`
-%[1]s has no rights yet:
+%[1]s has no permissions yet:
   kvctl user grant %[2]s read,write -n NAMESPACE
 and no certificate, token or password, unless you have issued one before:
   kvctl tls issue client %[2]s%[3]s
@@ -50,10 +52,12 @@ and no certificate, token or password, unless you have issued one before:
 func UserSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c, home := accessChange{term: term, cluster: cluster}, ""
 	cmd := c.addFlags(&cobra.Command{
-		Use: "set USER", Short: "Change the database 0 of a user",
-		Long: `Changes the home of a user: the namespace that the user's clients of Redis have as database 0. It
-was chosen by the user's first right. Open connections follow at once. No record moves, and the user
-needs a right to the namespace, too.`,
+		Use: "set USER", Short: "Change which namespace a user gets as Redis database 0",
+		Long: `Changes the home of a user: the namespace that the user's Redis clients get as database 0. At first,
+the home is chosen by the first permission that the user is granted.
+
+Open connections switch to the new home at once. No records are moved. The user also needs a
+permission for the new namespace.`,
 		Example: "  kvctl user set shop-backend --home shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if home == "" {
@@ -72,9 +76,10 @@ func UserRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(term.AddYes(&cobra.Command{
 		Use: "rm USER", Short: "Remove a user, with all tokens",
-		Long: `Removes a user with all rights, tokens and the password. Connections of the user end at once. kvctl
-user rollback restores the rights, but neither tokens nor the password. On a terminal the command
-asks first; elsewhere --yes is required.`,
+		Long: `Removes a user with all permissions, tokens and the password. The user's connections are closed at
+once. kvctl user rollback can restore the permissions, but neither the tokens nor the password.
+
+On a terminal, the command asks for confirmation. Without a terminal, --yes is required.`,
 		Example: "  kvctl user rm alice --yes",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !c.dryRun {
@@ -91,8 +96,8 @@ asks first; elsewhere --yes is required.`,
 
 func UserGrant(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return grantCommand(term, cluster, &cobra.Command{
-		Use: "grant USER RIGHTS", Short: "Give a user rights",
-		Long: "Gives a user rights, in addition to those that the user has.\n\n" + grantWords,
+		Use: "grant USER PERMISSIONS", Short: "Grant permissions to a user",
+		Long: "Grants permissions to a user, in addition to the permissions that the user has.\n\n" + grantWords,
 		Example: `  kvctl user grant alice read,write -n shop
   kvctl user grant alice read -n '*'
   kvctl user grant alice operate`,
@@ -101,9 +106,9 @@ func UserGrant(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comm
 
 func UserRevoke(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return grantCommand(term, cluster, &cobra.Command{
-		Use: "revoke USER RIGHTS", Short: "Take back rights of a user",
-		Long: `Takes back rights of a user, also for connections that are open. Rights that the user has through a
-role or for all namespaces stay, and the command says so.
+		Use: "revoke USER PERMISSIONS", Short: "Revoke permissions of a user",
+		Long: `Revokes permissions of a user, also on open connections. The user keeps permissions that come from a
+role or from a grant for all namespaces, and the command says so.
 
 ` + grantWords,
 		Example: `  kvctl user revoke alice write -n shop
@@ -124,7 +129,7 @@ func userRole(term *terminal.Terminal, cluster *connect.Connection, use, short s
 }
 
 func UserRoleGive(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	return userRole(term, cluster, "give", "Give a user a role, with all its rights", func(e *adminv1.AccessEdit, role string) {
+	return userRole(term, cluster, "give", "Give a user a role, with all its permissions", func(e *adminv1.AccessEdit, role string) {
 		e.Edit = &adminv1.AccessEdit_GiveRole{GiveRole: role}
 	})
 }
@@ -155,7 +160,7 @@ func UserLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 			if err != nil {
 				return err
 			}
-			t := display.NewTable("NAME", "ROLES", "OWN RIGHTS", ">TOKENS", "PASSWORD")
+			t := display.NewTable("NAME", "ROLES", "OWN PERMISSIONS", ">TOKENS", "PASSWORD")
 			for _, u := range v.GetUsers() {
 				roles, rights := cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), grantsText(v.grants(u.GetGrants()))
 				t.Add(u.GetName(), roles, rights, len(u.GetTokens()), display.YesNo(u.GetPasswordHash() != ""))
@@ -167,10 +172,12 @@ func UserLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 
 func UserShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
-		Use: "show USER", Short: "Show what a user may do, and how the user logs in",
-		Long: `Shows the rights of a user, those of the user's roles too, and the user's tokens. Certificates are
-not listed: each one with the user's name lets the user in, unless it was revoked. The home is the
-namespace for clients of Redis that select none.`,
+		Use: "show USER", Short: "Show a user's permissions, and how the user logs in",
+		Long: `Shows a user's own permissions, the permissions of the user's roles, and the user's tokens. The home
+is the namespace that the user's Redis clients get unless they select another one.
+
+Certificates are not listed. Every certificate with the user's name is accepted, unless it was
+revoked.`,
 		Example: "  kvctl user show alice",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, err := viewAccess(cmd.Context(), cluster)
@@ -189,7 +196,7 @@ namespace for clients of Redis that select none.`,
 func (v *accessView) writeUser(w io.Writer, u *topologyv1.User) {
 	display.Fields(w, "name", u.GetName(), "roles", cmp.Or(strings.Join(u.GetRoles(), ", "), "-"), "password", display.YesNo(u.GetPasswordHash() != ""),
 		"home", cmp.Or(v.namespace(u.GetHome()), "-"))
-	rights := display.NewTable("RIGHTS", "NAMESPACE", "THROUGH")
+	rights := display.NewTable("PERMISSIONS", "NAMESPACE", "THROUGH")
 	add := func(grants []*topologyv1.Grant, through string) {
 		for _, g := range v.grants(grants) {
 			rights.Add(strings.Join(g.Rights, ","), g.Namespace, through)
@@ -202,7 +209,7 @@ func (v *accessView) writeUser(w io.Writer, u *topologyv1.User) {
 		}
 	}
 	if len(rights.Rows) == 0 {
-		fmt.Fprintf(w, "\n%s has no rights yet: kvctl user grant %s read -n NAMESPACE\n", u.GetName(), parse.ShellWord(u.GetName()))
+		fmt.Fprintf(w, "\n%s has no permissions yet: kvctl user grant %s read -n NAMESPACE\n", u.GetName(), parse.ShellWord(u.GetName()))
 	}
 	rights.WriteBelow(w)
 	tokens := display.NewTable("TOKEN", "CREATED", "EXPIRES")
@@ -214,7 +221,7 @@ func (v *accessView) writeUser(w io.Writer, u *topologyv1.User) {
 
 func UserHistory(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
-		Use: "history", Short: "Show how users, roles and rights changed", Example: "  kvctl user history",
+		Use: "history", Short: "Show how users, roles and permissions changed", Example: "  kvctl user history",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resp, err := cluster.Leader().GetAccess(cmd.Context(), &adminv1.GetAccessRequest{})
 			if err != nil {
@@ -234,13 +241,13 @@ func UserHistory(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 func UserRollback(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	c := accessChange{term: term, cluster: cluster}
 	return c.addFlags(&cobra.Command{
-		Use: "rollback VERSION", Short: "Return to the users, roles and rights of an earlier version",
-		Long: `Restores the users, roles and rights of an earlier version, as a new version. kvctl user history
-lists them. Tokens, passwords and revoked certificates stay as they are today, so nobody can log in
-again with a token that was removed.`,
+		Use: "rollback VERSION", Short: "Restore the users, roles and permissions of an earlier version",
+		Long: `Restores the users, roles and permissions of an earlier version, as a new version. kvctl user
+history lists the versions. Tokens, passwords and revoked certificates are not rolled back, so a
+token that was removed stays invalid.`,
 		Example: "  kvctl user rollback 12 --dry-run\n  kvctl user rollback 12",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			version, err := terminal.ParseVersion(args[0], "users and rights", "kvctl user history")
+			version, err := terminal.ParseVersion(args[0], "users and permissions", "kvctl user history")
 			if err != nil {
 				return err
 			}

@@ -26,10 +26,11 @@ func UserPassword(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 	var remove bool
 	cmd := &cobra.Command{
 		Use: "password [USER]", Short: "Set the password of a user, or your own",
-		Long: `Sets the password of a user, for programs that know neither certificates nor tokens. It is read from
-the terminal without being shown, or else from stdin. Only its hash leaves this machine.
+		Long: `Sets the password of a user, for applications that support neither certificates nor tokens. The
+password is read from the terminal without being shown, or else from stdin. Only its hash leaves
+this machine.
 
-Without USER it is your own, which you may change without any right.`,
+Without USER, the command sets your own password. That needs no permission.`,
 		Example: `  kvctl user password
   kvctl user password alice
   kvctl user password alice < password.txt

@@ -35,7 +35,7 @@ func testUsersAndRoles(t *testing.T, f *clitest.Cluster) {
 	f.Run("namespace", "create", "shop").Want(t, 0)
 	f.Run("user", "add", "alice").Want(t, 0, "user alice added", "kvctl user grant alice", "kvctl tls issue client alice", "kvctl user token add alice")
 	f.Run("user", "add", "alice").Want(t, 1, "exists already")
-	f.Run("user", "show", "alice").Want(t, 0, "alice has no rights yet: kvctl user grant alice read")
+	f.Run("user", "show", "alice").Want(t, 0, "alice has no permissions yet: kvctl user grant alice read")
 	f.Run("user", "grant", "alice", "read,write", "-n", "shop", "--dry-run").Want(t, 0, "alice may read and write shop", "nothing was changed: this would be version 2")
 	f.Run("user", "grant", "alice", "read,write", "-n", "shop").Want(t, 0, "alice may read and write shop")
 	f.Run("user", "grant", "alice", "report,operate").Want(t, 0, "report on default", "operate the cluster")

@@ -34,14 +34,14 @@ func UserTokenAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 	var id, out string
 	var lifetime time.Duration
 	cmd := &cobra.Command{
-		Use: "add [USER]", Short: "Add a token of a user, or of your own, and show it once",
-		Long: `Adds a token with which a user can log in instead of a certificate. The token is written to stdout,
-or with --out to a file that only you can read. The cluster stores only its hash, so it can never be
-shown again.
+		Use: "add [USER]", Short: "Create an access token for a user or for yourself, and show it once",
+		Long: `Creates a token with which a user can log in instead of with a certificate. The token is written to
+stdout, or with --out to a file that only you can read. The cluster stores only the token's hash, so
+the token can never be shown again.
 
-To replace a token, add another one, give it to the application, and remove the old one.
+To rotate a token, add a new one, give it to the application, and remove the old one.
 
-Without USER it is a token of your own, for which you need no right.`,
+Without USER, the command creates a token for yourself. That needs no permission.`,
 		Example: `  kvctl user token add shop-backend
   kvctl user token add shop-backend --expires 90d --out token`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -89,7 +89,7 @@ Without USER it is a token of your own, for which you need no right.`,
 			})
 		},
 	}
-	cmd.Flags().StringVar(&id, "id", "", "name of the token, to tell it from others of the user (default: a random one)")
+	cmd.Flags().StringVar(&id, "id", "", "name of the token, to distinguish it from the user's other tokens (default: a random name)")
 	cmd.Flags().Var(terminal.DurationFlag(&lifetime, 0, time.Second), "expires",
 		"how long the token is valid, such as 90d (default: until it is removed)")
 	cmd.Flags().StringVar(&out, "out", "", "write the token to this new file instead of stdout")

@@ -16,9 +16,9 @@ import (
 
 func UserWhoami(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
-		Use: "whoami", Short: "Show who you are to the cluster, and what you may do",
-		Long: `Asks one endpoint who you are, by the certificate or the token that kvctl uses, and what you may do.
-Everybody may ask this.`,
+		Use: "whoami", Short: "Show which user you are logged in as, and your permissions",
+		Long: `Asks one endpoint which user the certificate or token of kvctl belongs to, and which permissions
+that user has. This needs no permission.`,
 		Example: "  kvctl user whoami",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			resp, err := adminv1.NewAccessServiceClient(cluster).WhoAmI(cmd.Context(), &adminv1.WhoAmIRequest{})
@@ -29,7 +29,7 @@ Everybody may ask this.`,
 			access, explained := topology.AccessMode(resp.GetMode()).String(), ""
 			switch access {
 			case topology.AccessOff.String():
-				explained = ": the cluster does not check rights"
+				explained = ": the cluster does not check permissions"
 			case topology.AccessWarn.String():
 				explained = ": the cluster only logs what it would refuse"
 			}
@@ -37,7 +37,7 @@ Everybody may ask this.`,
 				"user", resp.GetUser(), "process", resp.GetProcess(), "known", resp.GetKnown(), "access", access, "grants", grants,
 			}
 			return term.Print(doc, func(w io.Writer) {
-				display.Fields(w, "user", cmp.Or(resp.GetUser(), "-"), "rights", ownRights(resp, grants), "access", access+explained)
+				display.Fields(w, "user", cmp.Or(resp.GetUser(), "-"), "permissions", ownRights(resp, grants), "access", access+explained)
 			})
 		},
 	}

@@ -14,13 +14,13 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
-const Help = `A backup has all records of some namespaces, with their versions and expiry, and the settings of the
-namespaces. Each one is whole: it can be restored, or deleted, without the others. What has not
-changed since the last backup is not sent again.
+const Help = `A backup contains all records of some namespaces, with their versions and expiry times, and the
+settings of these namespaces. Backups are incremental: data that has not changed since the last
+backup is not sent again. Each backup can still be restored or deleted without the others.
 
-TARGET is a directory, or s3://BUCKET/PREFIX in any S3-compatible store. The settings are those of
-the program "aws s3": credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, in ~/.aws or from
-a role, and the address of a store that is not Amazon's in AWS_ENDPOINT_URL.`
+TARGET is a directory, or s3://BUCKET/PREFIX in any S3-compatible store. S3 is configured as for the
+command "aws s3". Credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, from ~/.aws, or
+from a role. For a store other than Amazon's, put its address in AWS_ENDPOINT_URL.`
 
 // backupFlags are those of all commands for backups.
 type backupFlags struct{ keyFile string }

@@ -26,17 +26,21 @@ func Create(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	cmd := &cobra.Command{
 		Use:   "create TARGET",
 		Short: "Back up namespaces",
-		Long: `Makes a backup of all namespaces, or of those that -n names. It has every write that was
-acknowledged before it began, and perhaps later ones. Of a namespace with a feed it has one moment,
-with all of a transaction or nothing. Of others it is no snapshot. If namespaces have copies for
-reports, these are read, so that the data nodes have no work.
+		Long: `Backs up all namespaces, or those that -n names. The backup contains every write that was
+acknowledged before it began, and possibly later ones.
 
-If a namespace cannot be read, the backup has the others, and the command fails. While a region is
-cut off, --reachable reads such a namespace in the other regions, and marks the backup accordingly.
-A namespace whose large collections change during the backup gets a feed, and is read again.
+If a namespace has a feed (a log of its changes), its backup is a consistent snapshot: it contains
+each transaction completely or not at all. The backups of other namespaces are not snapshots. If a
+namespace has copies on reporting nodes, the command reads these copies, so that the data nodes get
+no load.
 
-At the end, the command reads a sample of the backup back. If it is interrupted, run it again: it
-does not send again what is there.`,
+At the end, the command reads a sample of the backup back. If the command is interrupted, run it
+again: data that is already in the target is not sent again.
+
+If a namespace cannot be read, the backup contains the other namespaces, and the command fails.
+While a region is cut off, --reachable reads such a namespace in the other regions, and marks the
+backup accordingly. If large collections of a namespace change during the backup, the command turns
+on the namespace's feed, and reads the namespace again.`,
 		Example: `  kvctl backup create /mnt/backups
   kvctl backup create s3://company/kvasir -n orders,users --key-file backup.key`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -80,12 +84,12 @@ does not send again what is there.`,
 			}
 			if noAccess != nil {
 				state.NoAccess = kverror.AsError(noAccess).Message
-				term.Warn("the backup will not have the users and their rights: %s", state.NoAccess)
+				term.Warn("the backup will not have the users and their permissions: %s", state.NoAccess)
 			}
 			err = runBackup(cmd.Context(), term, cluster, r, namespaces, state, source)
 			// A user who may only read records, or who names namespaces, has not asked for more.
 			if err == nil && noAccess != nil && !r.Partial && kverror.AsError(noAccess).Code != codes.PermissionDenied {
-				return fmt.Errorf("the backup has all records, but not the users and their rights: %w", noAccess)
+				return fmt.Errorf("the backup has all records, but not the users and their permissions: %w", noAccess)
 			}
 			if err == nil && noLogins != nil && !r.Partial && kverror.AsError(noLogins).Code != codes.PermissionDenied {
 				return fmt.Errorf("the backup has all records, but not the tokens and passwords of users: %w", noLogins)
@@ -95,7 +99,7 @@ does not send again what is there.`,
 	}
 	f.add(cmd)
 	cmd.Flags().StringVarP(&names, "namespace", "n", "", "namespaces to back up, separated by commas (default all)")
-	cmd.Flags().Var(terminal.SizeFlag(&rate, 1<<40), "rate", "how much to read in a second at most (default 64MiB)")
+	cmd.Flags().Var(terminal.SizeFlag(&rate, 1<<40), "rate", "maximum number of bytes to read per second (default 64MiB)")
 	cmd.Flags().BoolVar(&full, "full", false, "send everything again, and replace damaged files of earlier backups")
 	cmd.Flags().BoolVar(&reachable, "reachable", false, "while a region is cut off, back up what the other regions have")
 	return cmd

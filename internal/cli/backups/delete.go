@@ -16,12 +16,14 @@ func Delete(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	cmd := &cobra.Command{
 		Use:   "delete TARGET [BACKUP...]",
 		Short: "Delete backups",
-		Long: `Deletes backups, and what no other backup needs. With --keep, each namespace keeps so many of its
-newest backups, and the others are deleted. Damaged backups do not count: the command reads a sample
-of each one that it keeps. For a namespace that was dropped, later backups of everything count, too.
+		Long: `Deletes backups, and the files that no other backup needs. The command needs no cluster.
 
-Space that was written less than a day ago is freed by a later delete, because an interrupted backup
-may go on with it. The command needs no cluster.`,
+With --keep N, each namespace keeps its N newest backups, and the older ones are deleted. Damaged
+backups do not count towards N: the command reads a sample of each backup that it keeps. For a
+namespace that was dropped, later backups of all namespaces count, too.
+
+Files that were written less than a day ago are freed only by a later delete, because an interrupted
+backup may still continue with them.`,
 		Example: `  kvctl backup delete /mnt/backups 20261222-101500-k3v9qd
   kvctl backup delete /mnt/backups --keep 14`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -56,6 +58,6 @@ may go on with it. The command needs no cluster.`,
 		},
 	}
 	f.add(cmd)
-	cmd.Flags().IntVar(&keep, "keep", 0, "delete all but so many of the newest of each namespace")
+	cmd.Flags().IntVar(&keep, "keep", 0, "keep this many of the newest backups of each namespace, and delete the others")
 	return cmd
 }

@@ -51,7 +51,7 @@ func TestBackupWithoutUsers(t *testing.T) {
 		lost = time.Now()
 	})
 	inNewCluster(t, lost, func(t *testing.T, c *clitest.Cluster) {
-		c.Run("restore", dir, "--cluster").Want(t, 1, "the users and their rights are missing")
+		c.Run("restore", dir, "--cluster").Want(t, 1, "the users and their permissions are missing")
 		wantKeys(t, c, "default", "a")
 	})
 }
@@ -65,7 +65,7 @@ func TestScheduleContinuesWithoutAFailedNamespace(t *testing.T) {
 		run(t, c, "backup schedule --continuous --every 4m "+dir)
 		time.Sleep(time.Minute)
 		c.Run("health").Want(t, 0, "the last regular backup failed", "the changes of namespace fragile cannot be archived")
-		c.Run("backup", "schedule").Want(t, 0, "the newest one began", "default can be restored to any moment")
+		c.Run("backup", "schedule").Want(t, 0, "the newest one began", "default can be restored to any point in time")
 		time.Sleep(4 * time.Minute)
 		if out := c.Run("backup", "ls", dir).Stdout; strings.Count(out, "default, fragile (FAILED)") != 2 {
 			t.Errorf("want two backups of default:\n%s", out)

@@ -12,9 +12,9 @@ func Key(term *terminal.Terminal, _ *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "key",
 		Short: "Create a key for encrypted backups",
-		Long: `Prints a new key for encrypted backups. Keep it secret and in a safe place, apart from the
-backups: without it nobody can read them. The program age can read the key, too. If the output
-is a file that all users can read, the command first gives it the mode 600.`,
+		Long: `Prints a new key for encrypted backups. Keep the key secret and in a safe place, apart from the
+backups: without it nobody can read them. The encryption tool age can read the key, too. If the
+output is a file that all users can read, the command first changes the file's mode to 600.`,
 		Example: `  kvctl backup key > backup.key
   kvctl backup create /mnt/backups --key-file backup.key`,
 		RunE: func(*cobra.Command, []string) error {

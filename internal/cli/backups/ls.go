@@ -19,9 +19,9 @@ func Ls(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return f.add(&cobra.Command{
 		Use:   "ls TARGET",
 		Short: "List the backups of a target, the oldest first",
-		Long: `Lists the backups of a target, the oldest first. SENT is how much was written for each. If the
-target has archived changes, a second table shows to which moments namespaces can be restored. The
-command needs no cluster.`,
+		Long: `Lists the backups of a target, the oldest first. SENT is the amount of data that was written for
+each backup. If the target has archived changes, a second table shows the points in time to which
+each namespace can be restored. The command needs no cluster.`,
 		Example: `  kvctl backup ls /mnt/backups
   kvctl backup ls s3://company/kvasir -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -66,9 +66,10 @@ command needs no cluster.`,
 func Show(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &backupFlags{}
 	return f.add(&cobra.Command{
-		Use:     "show TARGET [BACKUP]",
-		Short:   "Show the namespaces of a backup",
-		Long:    `Shows what a backup has of each namespace, by default the newest one. The command needs no cluster.`,
+		Use:   "show TARGET [BACKUP]",
+		Short: "Show the namespaces of a backup",
+		Long: `Shows what a backup contains of each namespace. Without BACKUP, it shows the newest backup. The
+command needs no cluster.`,
 		Example: `  kvctl backup show /mnt/backups`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r, m, err := f.openBackup(cmd.Context(), cluster, args)

@@ -52,7 +52,7 @@ func writeWindows(w io.Writer, windows []backup.Window) {
 	if len(windows) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\nmoments for kvctl backup restore --at:")
+	fmt.Fprintln(w, "\npoints in time for kvctl backup restore --at:")
 	t := display.NewTable("NAMESPACE", "FROM", "UNTIL", "GAP AFTER IT")
 	for _, window := range windows {
 		from, until, gap := fromText(window.From.UnixMilli()), display.LocalTime(window.Until.UnixMilli()), window.Gap

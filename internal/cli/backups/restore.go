@@ -60,32 +60,34 @@ func Restore(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 	f := &restoreFlags{}
 	cmd := &cobra.Command{
 		Use:   "restore TARGET [BACKUP]",
-		Short: "Restore a namespace from a backup, as a new one",
-		Long: `Restores a namespace from a backup, by default the newest one. It becomes a new namespace, in this
-cluster or any other, with the settings that it had. Records that have expired since are left out.
+		Short: "Restore a namespace from a backup, as a new namespace",
+		Long: `Restores a namespace from a backup, by default from the newest one. The command creates a new
+namespace with the original settings, in this cluster or in any other. Records that have expired
+since the backup are left out.
 
-If the namespace still exists, choose another name with --as. Then kvctl namespace swap has the two
-change places: applications use the restored records from that moment on, and the others are still
-there. A restored record cannot simply replace the present one, because later writes and deletions
-count as newer.
+If the namespace still exists, choose another name with --as. Then exchange the two namespaces with
+kvctl namespace swap: applications use the restored records from then on, and the former records are
+kept. A restore cannot overwrite records in place, because later writes and deletions count as newer
+than the restored records.
 
-The new namespace has its name once it is complete. If the restore is interrupted, run it again, on
-any machine: it continues where it stopped. Rights for a namespace end when it is dropped. The
-command names those that are missing, and how to give them back.
+The new namespace gets its name once it is complete. If the restore is interrupted, run it again, on
+any machine: it continues where it stopped. Dropping a namespace deletes the permissions for it, so
+the command lists the permissions that are missing, and how to grant them again.
 
---at restores a namespace as it was at a moment: 14:05 (today, in this machine's time zone),
-'2026-12-22 14:05:30', 2026-12-22T13:05:30Z, or latest. That needs a feed, and kvctl backup schedule
---continuous. kvctl backup ls shows the moments that can be restored.
+--at restores a namespace to a point in time: 14:05 (today, in this machine's time zone),
+'2026-12-22 14:05:30', 2026-12-22T13:05:30Z, or latest. Point-in-time recovery needs a feed, and
+kvctl backup schedule --continuous. kvctl backup ls shows which times can be restored.
 
 --conditional and --partition give the new namespace another kind. If a record does not fit that
 kind, the restore is refused before it begins.
 
-With --cluster, everything is restored after the loss of a whole cluster, with the archived changes
-up to the newest moment, or up to --at: see docs/operate/recovery.md. With --file the records are
-written to a file as kvctl export writes them (jsonl), - for stdout.
+--cluster restores everything after the loss of a whole cluster, including the archived changes up
+to the latest point in time, or up to --at. See docs/operate/recovery.md.
 
-If the archive has a gap or a backup is incomplete, the command restores what there is, says what is
-missing, and fails.`,
+--file writes the records to a file instead, in the format jsonl of kvctl export. Use - for stdout.
+
+If the archive has a gap or a backup is incomplete, the command restores what is there, reports what
+is missing, and fails.`,
 		Example: `  kvctl backup restore /mnt/backups -n orders --as orders-restored
   kvctl namespace swap orders orders-restored
   kvctl backup restore /mnt/backups -n orders --at 14:05 --as orders-1405
@@ -108,12 +110,12 @@ missing, and fails.`,
 	f.add(cmd)
 	l := cmd.Flags()
 	l.VarP(terminal.NameFlag(&f.namespace, topology.DefaultNamespace), "namespace", "n", "namespace to restore")
-	l.Var(terminal.NameFlag(&f.as, ""), "as", "name of the new namespace (default: the one that it had)")
+	l.Var(terminal.NameFlag(&f.as, ""), "as", "name of the new namespace (default: the original name)")
 	l.StringVar(&f.at, "at", "", "restore the records as they were at this time, such as 14:05, or latest")
 	l.StringVar(&f.prefix, "prefix", "", "only keys that begin with this")
 	l.StringVar(&f.file, "file", "", "write the records to a file, or to stdout (-), instead of a namespace")
-	l.Var(terminal.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: as many as it had, and up to 3 if its N was automatic)")
-	l.StringVar(&f.partition, "partition", "", "the `RULE` for partition keys, as in kvctl namespace create (default: the one that it had)")
+	l.Var(terminal.CountFlag(&f.n, 1, math.MaxInt), "n", "replicas of each key (default: the original number, and up to 3 if N was automatic)")
+	l.StringVar(&f.partition, "partition", "", "the `RULE` for partition keys, as in kvctl namespace create (default: the original rule)")
 	l.BoolVar(&f.conditional, "conditional", false, "make the new namespace conditional, as in kvctl namespace create")
 	l.StringVar(&f.labels, "labels", "", "skip or keep values such as (list of 3), which an older kvctl saved for collections")
 	l.BoolVar(&f.everything, "cluster", false, "restore everything into a new, empty cluster: settings, users, and all namespaces")

@@ -74,7 +74,7 @@ func (r *restore) restoreCluster(ctx context.Context, id string, at time.Time) (
 		return err
 	}
 	if hasDatabase0 && oldDatabase0 != "-" && oldDatabase0 != "" && t.Namespace(oldDatabase0) == nil {
-		r.lacks(fmt.Sprintf("namespace %s was database 0 of Redis: once it exists, run kvctl config set %s %[1]s", oldDatabase0, topology.KeyDatabase0))
+		r.lacks(fmt.Sprintf("namespace %s was Redis database 0: once it exists, run kvctl config set %s %[1]s", oldDatabase0, topology.KeyDatabase0))
 	} else if hasDatabase0 {
 		values := map[string]string{topology.KeyDatabase0: oldDatabase0}
 		if _, err := r.cluster.Leader().UpdateSettings(ctx, &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
@@ -85,11 +85,11 @@ func (r *restore) restoreCluster(ctx context.Context, id string, at time.Time) (
 		return fmt.Errorf("the users cannot be restored: %w", err)
 	}
 	if state.NoAccess != "" {
-		r.lacks(fmt.Sprintf("the users and their rights are missing, because backup %s could not read them: %s", m.ID, state.NoAccess))
+		r.lacks(fmt.Sprintf("the users and their permissions are missing, because backup %s could not read them: %s", m.ID, state.NoAccess))
 	} else if len(state.Logins) > 0 {
-		r.term.Say("restored the settings, and the users with their rights, tokens and passwords")
+		r.term.Say("restored the settings, and the users with their permissions, tokens and passwords")
 	} else {
-		r.term.Say("restored the settings, users and rights. " +
+		r.term.Say("restored the settings, users and permissions. " +
 			"This backup has no tokens and passwords, which only encrypted backups have: give users new ones")
 	}
 	r.term.Sayf("the settings and users are those of backup %s, which began at %s", m.ID, display.LocalTime(m.Began.UnixMilli()))
@@ -280,10 +280,10 @@ func restoreAccess(ctx context.Context, term *terminal.Terminal, cluster *connec
 		switch {
 		case slices.Contains(users, e.GetUser()) || slices.Contains(roles, e.GetRole()):
 			if e.GetAdd() != nil {
-				term.Sayf("%s existed before the restore, and keeps the rights of this cluster", cmp.Or(e.GetUser(), "role "+e.GetRole()))
+				term.Sayf("%s existed before the restore, and keeps the permissions of this cluster", cmp.Or(e.GetUser(), "role "+e.GetRole()))
 			}
 		case name != "" && name != topology.AllNamespaces && t.Namespace(name) == nil: // it was excluded from the backup, or dropped meanwhile
-			term.Sayf("%s does not get the rights for namespace %s, which is not in the backup", cmp.Or(e.GetUser(), "role "+e.GetRole()), name)
+			term.Sayf("%s does not get the permissions for namespace %s, which is not in the backup", cmp.Or(e.GetUser(), "role "+e.GetRole()), name)
 		default:
 			r.Edits = append(r.Edits, e)
 		}

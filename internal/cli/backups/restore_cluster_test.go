@@ -88,7 +88,7 @@ func TestClusterIsRestoredWithItsArchive(t *testing.T) {
 			c.Run("restore", dir, "-n", "redis", "--as", "x").Want(t, 0, "the archive reaches further", "--at latest")
 		},
 		"a moment": func(t *testing.T, c *clitest.Cluster) {
-			c.Run("restore", dir, "--cluster", "--at", lost.Format(time.RFC3339)).Want(t, 1, "cannot be restored to that moment")
+			c.Run("restore", dir, "--cluster", "--at", lost.Format(time.RFC3339)).Want(t, 1, "cannot be restored to that point in time")
 			c.Run("restore", dir, "--cluster", "--at", between.Format(time.RFC3339Nano)).Want(t, 0)
 			wantKeys(t, c, "default", "a b")
 			c.Run("restore", dir, filepath.Base(manifests[0]), "--cluster").Want(t, 1, "namespace default exists, but", `key "b" differs`)

@@ -30,7 +30,7 @@ func (r *restore) checkFit(ctx context.Context) error {
 	p := r.point
 	err := backup.CheckFit(r.from.RecordsAt(ctx, p, []byte(r.prefix)), p.Namespace.Kind, r.kind(), r.labels == "" && p.Backup.MayHaveLabels(p.Namespace))
 	if errors.Is(err, backup.ErrLabel) {
-		return fmt.Errorf("%w\nName another backup than %s, or restore the other keys with --labels skip. If such values are texts of your own, use --labels keep", err, p.Backup.ID)
+		return fmt.Errorf("%w\nName another backup than %s, or restore the other keys with --labels skip. If such values are strings of your own, use --labels keep", err, p.Backup.ID)
 	}
 	return err
 }

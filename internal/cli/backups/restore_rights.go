@@ -26,7 +26,7 @@ func sayMissingRights(ctx context.Context, term *terminal.Terminal, cluster *con
 	}
 	commands, err := missingRights(ctx, cluster, m.Cluster, was, name)
 	if err != nil {
-		term.Warn("it is not known whether applications have their rights for namespace %s: %s", name, kverror.AsError(err).Message)
+		term.Warn("it is not known whether applications have their permissions for namespace %s: %s", name, kverror.AsError(err).Message)
 	}
 	if len(commands) == 0 {
 		return
@@ -37,9 +37,9 @@ func sayMissingRights(ctx context.Context, term *terminal.Terminal, cluster *con
 	}
 }
 
-const rightsAreMissing = "When the backup was made, users or roles had rights for namespace %s that they do not have now, " +
-	"because rights end when a namespace is dropped. " +
-	"If nobody took them back before that (see kvctl user history), grant them again:"
+const rightsAreMissing = "When the backup was made, users or roles had permissions for namespace %s that they do not have now, " +
+	"because dropping a namespace deletes its permissions. " +
+	"Unless they were revoked before that (see kvctl user history), grant them again:"
 
 // missingRights returns the commands that grant the rights.
 func missingRights(ctx context.Context, cluster *connect.Connection, s *backup.State, was, name string) (commands []string, _ error) {

@@ -145,7 +145,7 @@ func (r *restore) findAll(ctx context.Context, id string, at time.Time) (*backup
 
 func adviceOnMoments(err error) error {
 	if errors.Is(err, backup.ErrNotCovered) {
-		return fmt.Errorf("%w\nkvctl backup ls shows the moments that can be restored. "+
+		return fmt.Errorf("%w\nkvctl backup ls shows the points in time that can be restored. "+
 			"They need a namespace with a feed, and kvctl backup schedule --continuous, which writes changes every minute", err)
 	}
 	return err

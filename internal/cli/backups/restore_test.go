@@ -201,11 +201,11 @@ func TestRestoreLogins(t *testing.T) {
 			clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, other *clitest.Cluster) {
 				time.Sleep(time.Until(expires))
 				other.Run("user", "add", "boss").Want(t, 0)
-				says := "restored the settings, and the users with their rights, tokens and passwords"
+				says := "restored the settings, and the users with their permissions, tokens and passwords"
 				if !encrypted {
 					says = "This backup has no tokens and passwords"
 				}
-				other.Run(append([]string{"restore", target, "--cluster"}, flags...)...).Want(t, 0, says, "boss existed before the restore", "shop does not get the rights for namespace cache")
+				other.Run(append([]string{"restore", target, "--cluster"}, flags...)...).Want(t, 0, says, "boss existed before the restore", "shop does not get the permissions for namespace cache")
 				access, err := other.Control("orch1").GetAccess(t.Context(), &adminv1.GetAccessRequest{})
 				if err != nil {
 					t.Fatal(err)

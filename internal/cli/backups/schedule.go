@@ -30,22 +30,25 @@ func Schedule(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comma
 	var pause, resume, off, continuous bool
 	cmd := &cobra.Command{
 		Use:   "schedule [TARGET]",
-		Short: "Have the nodes make backups regularly, or show when they do",
-		Long: `Has the nodes make backups regularly. TARGET must be a directory that all nodes reach, such as a
-network file system, or s3://BUCKET/PREFIX, whose credentials every node needs in its environment.
-To encrypt the backups, give every node the key (backup_key_file). Without arguments, the command
-shows the schedule and the progress.
+		Short: "Schedule regular backups, or show the schedule",
+		Long: `Schedules regular backups, which the nodes make. Without arguments, the command shows the schedule
+and the progress.
 
-A backup counts as made once another node has read it back: its manifest, and a sample of the
-records. Older backups are deleted only then.
+TARGET must be a directory that all nodes share, such as a network file system, or
+s3://BUCKET/PREFIX. For S3, every node needs the credentials in its environment. To encrypt the
+backups, give every node the key in its setting backup_key_file.
 
-With --continuous, a node also writes the changes of the namespaces to the target, every minute.
-kvctl backup restore --at can then restore them to any moment since their oldest backup. That needs
-feeds with values, so the flag turns on those that are missing.
+A backup counts as complete once another node has read back its manifest and a sample of its
+records. Only then are older backups deleted.
 
-The orchestrators' leader asks one node at a time. If that node or the leader fails, another one
-goes on. --pause interrupts a backup under way, and --resume continues it. The schedule is part of
-the cluster settings (kvctl config show).`,
+--continuous enables point-in-time recovery: a node also writes the changes of the namespaces to the
+target, every minute. kvctl backup restore --at can then restore a namespace to any point in time
+since its oldest backup. This needs a feed with values in each namespace, so the flag turns on the
+feeds that are missing.
+
+The orchestrators' leader gives the work to one node at a time. If that node or the leader fails,
+another one continues. --pause interrupts a running backup, and --resume continues it. The schedule
+is part of the cluster settings (kvctl config show).`,
 		Example: `  kvctl backup schedule s3://company/kvasir --every 24h --keep 14
   kvctl backup schedule /mnt/backups --continuous
   kvctl backup schedule --except logs,sessions
@@ -118,7 +121,7 @@ the cluster settings (kvctl config show).`,
 	l := cmd.Flags()
 	l.Var(terminal.DurationFlag(&every, 0, time.Minute), "every", "how often a backup is made (default 24h)")
 	l.Var(terminal.CountFlag(&keep, 0, 1<<20), "keep", "how many backups are kept, 0 for all (default 14)")
-	l.Var(terminal.DurationFlag(&keepFor, 0, 0), "keep-for", "also keep younger backups, for example 30d")
+	l.Var(terminal.DurationFlag(&keepFor, 0, 0), "keep-for", "also keep all backups that are younger than this, for example 30d")
 	l.StringSliceVar(&except, "except", nil, "namespaces that are left out")
 	l.BoolVar(&continuous, "continuous", false, "also archive changes every minute; --continuous=false ends that")
 	l.BoolVar(&pause, "pause", false, "make no backup until --resume")
@@ -267,13 +270,13 @@ func (d *scheduledBackups) writeArchive(w io.Writer) {
 	}
 	for _, ns := range a.GetNamespaces() {
 		if ns.GetUntilMs() == 0 {
-			fmt.Fprintf(w, "namespace %s cannot be restored to a recent moment yet\n", ns.GetName())
+			fmt.Fprintf(w, "namespace %s cannot be restored to a recent point in time yet\n", ns.GetName())
 		} else {
-			fmt.Fprintf(w, "namespace %s can be restored to any moment from %s until %s\n",
+			fmt.Fprintf(w, "namespace %s can be restored to any point in time from %s until %s\n",
 				ns.GetName(), fromText(int64(ns.GetFromMs())), display.LocalTime(ns.GetUntilMs()))
 		}
 		if ns.GetGap() != "" {
-			fmt.Fprintf(w, "  its archive has a gap, because %s: kvctl backup ls shows the moments before it\n", ns.GetGap())
+			fmt.Fprintf(w, "  its archive has a gap, because %s: kvctl backup ls shows the points in time before it\n", ns.GetGap())
 		}
 		if ns.GetFailure() != "" {
 			fmt.Fprintf(w, "  the last attempt failed: %s\n", ns.GetFailure())

@@ -18,8 +18,8 @@ func Verify(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	return f.add(&cobra.Command{
 		Use:   "verify TARGET [BACKUP]",
 		Short: "Read a backup, and check every record",
-		Long: `Reads a whole backup, by default the newest one, and checks that every record is what was written.
-It also reads the archived changes that follow the backup. The command needs no cluster.`,
+		Long: `Reads a whole backup, by default the newest one, and checks that no record is damaged. The command
+also reads the archived changes that follow the backup. It needs no cluster.`,
 		Example: `  kvctl backup verify /mnt/backups`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r, m, err := f.openBackup(cmd.Context(), cluster, args)
@@ -43,7 +43,7 @@ It also reads the archived changes that follow the backup. The command needs no 
 			}
 			changes, err := verifyChanges(cmd.Context(), r, m)
 			if err != nil {
-				return fmt.Errorf("backup %s is whole, but not all moments after it can be restored: %w", m.ID, err)
+				return fmt.Errorf("backup %s is whole, but not all points in time after it can be restored: %w", m.ID, err)
 			}
 			if changes > 0 {
 				term.Sayf("read %s that followed the backup, and found no damage", display.Plural(changes, "archived change"))

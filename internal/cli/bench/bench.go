@@ -44,7 +44,7 @@ func Bench(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command 
 	var distribution ycsb.Distribution
 	cmd := &cobra.Command{
 		Use:   "bench",
-		Short: "Measure a cluster with the workloads of YCSB",
+		Short: "Benchmark a cluster with the YCSB workloads",
 		Long: `Sends requests through the client library, and prints operations per second and latencies. These are
 the core workloads of YCSB:
 
@@ -55,21 +55,21 @@ the core workloads of YCSB:
 Some records are requested more often than others (zipfian; with d the newest ones). --distribution
 changes that.
 
-Each of the --threads sends its next operation when the last one has been answered. With --target,
-operations start at that rate, and latencies count from the time at which an operation was due: an
-operation that waits for a slow one is slow as well.
+Each of the --threads sends its next operation when its previous one has been answered. With
+--target, operations start at that rate, and latencies count from the time at which an operation was
+due: an operation that waits for a slow one is slow as well.
 
-A bench creates a namespace of its own, kvctl-bench-..., with the settings of the namespace default,
-stores every record in it, measures, and drops it, also after Ctrl-C or an error. The namespace
-remains with --keep, and when a bench is killed (see kvctl namespace ls). Several benches can run at
-the same time.
+The command creates a temporary namespace, kvctl-bench-..., with the settings of the namespace
+default. It stores the records there, measures, and drops the namespace, also after Ctrl-C or an
+error. The namespace remains if you pass --keep, or if kvctl is killed (see kvctl namespace ls).
+Several benchmarks can run at the same time.
 
-With -n NAME a bench measures in that namespace, among its other records, and its own records remain
-there. Their keys are user and 16 digits. Reads only find records that were stored before, so start
-with --fill.
+With -n NAME, the benchmark uses an existing namespace, and its records remain there afterwards.
+Their keys are "user" followed by 16 digits. Reads only find records that were stored before, so
+start with --fill.
 
-Quorums, replicas and read repair are those of the namespace. Each replica that acknowledges a write
-has it on disk.`,
+The benchmark uses the namespace's quorums, replicas and read repair. Each replica that acknowledges
+a write has it on disk.`,
 		Example: `  kvctl bench                                    # workload a
   kvctl bench --workload c -r one --threads 16
   kvctl bench --workload b --target 2000 --duration 1m

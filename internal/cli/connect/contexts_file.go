@@ -101,7 +101,7 @@ func (c Context) check() error {
 	return c.TLS.CheckClient()
 }
 
-var errTokenNeedsTLS = errors.New("a token needs TLS, so that nobody else can read it: name the cluster's authority with --tls-ca")
+var errTokenNeedsTLS = errors.New("a token needs TLS, so that nobody else can read it: name the cluster's certificate authority (CA) with --tls-ca")
 
 // ChangeContexts applies f to the contexts and stores the result, unless f fails. Other processes that change
 // the contexts wait meanwhile.

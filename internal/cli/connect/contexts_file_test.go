@@ -145,9 +145,9 @@ func TestContextAdd(t *testing.T) {
 		{2, []string{"new"}, "--endpoints is missing"},
 		{2, []string{"new", "--endpoints", "h"}, `"h" is not host:port`},
 		{2, []string{"new", "--endpoints", "h:1", "--tls-cert", files.Cert}, "name all three files or none"},
-		{2, with(secure.TLSFiles{Cert: files.Cert, Key: files.Key, CA: "/gone"}, "new", "--endpoints", "h:1"), "cannot read the TLS authority: open /gone"},
+		{2, with(secure.TLSFiles{Cert: files.Cert, Key: files.Key, CA: "/gone"}, "new", "--endpoints", "h:1"), "cannot read the TLS certificate authority (CA): open /gone"},
 		{2, with(secure.TLSFiles{Cert: files.Cert, Key: stranger.Key, CA: files.CA}, "new", "--endpoints", "h:1"), "does not go with the certificate"},
-		{2, with(stranger, "new", "--endpoints", "h:1"), "not signed by a valid authority"},
+		{2, with(stranger, "new", "--endpoints", "h:1"), "not signed by a valid certificate authority (CA)"},
 	} {
 		clitest.Run(t, at, append([]string{"context", "add"}, tc.args...)...).Want(t, tc.code, tc.want)
 	}

@@ -29,13 +29,14 @@ const containerStop = 8 * time.Second
 func (d *Commands) container() *cobra.Command {
 	return &cobra.Command{
 		Use: "container", Short: "Run a node with its orchestrator in a container",
-		Long: `Runs a node with its orchestrator until it is told to stop. This is what docker run IMAGE does. The
-node serves at port 7400, and stores its data in /data, or in --data. If one of the two processes
-dies, the other one is stopped as well and the exit code is 1, so that the container can be started
-again.
+		Long: `Runs one node and its orchestrator until they are stopped. This is what docker run IMAGE does. The
+node listens on port 7400, and stores its data in /data, or in --data. If one of the two processes
+crashes, the other one is stopped too and the exit code is 1, so that the container can be
+restarted.
 
-The node has no TLS, so it serves only clients in the container. With KVNODE_INSECURE=on, it serves
-published ports and other containers, too: anyone who reaches it can read and change everything.
+The node has no TLS, so it accepts only clients inside the container. With KVNODE_INSECURE=on, it
+also accepts clients on published ports and in other containers. Anyone who reaches the node can
+then read and change everything.
 
 If the environment contains other settings of a node (KVNODE_NAME, KVNODE_ORCHESTRATORS and so on),
 this command runs kvnode instead.`,

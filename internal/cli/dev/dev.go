@@ -44,32 +44,37 @@ func (d *Commands) Command() *cobra.Command {
 	var f devFlags
 	cmd := &cobra.Command{
 		Use: "dev", SuggestionsMinimumDistance: 2,
-		Short: "Run a cluster of real processes on this machine",
-		Long: `Starts a cluster of kvorch and kvnode processes on 127.0.0.1. The programs must be beside kvctl.
+		Short: "Run a development cluster on this machine",
+		Long: `Starts a cluster of kvorch and kvnode processes on 127.0.0.1. These two executables must be in the
+same directory as kvctl. Without --detach, the command runs until Ctrl-C, and reports processes that
+crash.
 
-The directory --data holds the configuration, data and logs of the cluster. With a directory that
-already holds a cluster, that cluster is started again, with its data, its settings and the nodes
-that were added. Without --detach the command runs until Ctrl-C, and reports processes that die.
+The directory --data holds the configuration, data and logs of the cluster. If the directory already
+holds a cluster, that cluster is started again, with its data, its settings and the nodes that were
+added.
 
-A new cluster has three namespaces. default stores values. redis is database 0 for Redis clients.
-playground is conditional and has a feed, so counters, locks, transactions and watches work there,
-too. Redis clients select it as database 15.
+A new cluster has three namespaces:
 
-While the cluster runs it has a context (see kvctl context), which becomes the current one: dev, or
-dev-BASE, such as dev-8400, for a cluster that runs beside another one.
+  default     a plain namespace, for puts and gets
+  redis       database 0 for Redis clients
+  playground  for counters, locks, transactions and watches: it is conditional and has a feed.
+              Redis clients select it as database 15
 
-Node i serves clients at port BASE+10(i-1), admin HTTP one port above, gossip two above, clients
-of Redis four above, and HTTP clients five above. Orchestrator j uses four ports from BASE-10j. BASE
-is --port.
+While the cluster runs, it has a context (see kvctl context), which becomes the current context. The
+context is named dev, or dev-BASE, such as dev-8400, for a cluster that runs beside another one.
 
-Without --data the subcommands use the cluster of the current context, else the one that was started
-last.`,
+BASE is the value of --port. Node i serves clients at port BASE+10(i-1). Its admin HTTP port is one
+higher, its gossip port two, its Redis port four, and its port for HTTP clients five. Orchestrator j
+uses four ports, beginning at BASE-10j.
+
+Without --data, the subcommands use the cluster of the current context, or else the cluster that was
+started last.`,
 		Example: `  kvctl dev                           three nodes, one orchestrator
   kvctl dev --nodes 5 --detach        five nodes in three zones, in the background
   kvctl dev --data /tmp/b --port 8400 a second cluster beside the first one
   kvctl dev --reporting 1 --detach    with a node that answers reports
   kvctl dev --autonomy --detach       a cluster that replaces dead nodes, and scales itself
-  kvctl dev --secure                  with TLS, users and rights
+  kvctl dev --secure                  with TLS, users and permissions
   kvctl dev --regions eu,us,ap        one cluster over three regions; see also --delay
   kvctl dev --link                    two linked clusters
   kvctl dev kill node2                what a crash looks like
@@ -85,7 +90,7 @@ last.`,
 		},
 	}
 	cmd.PersistentFlags().StringVar(&d.data, "data", "",
-		"directory of the cluster (default: kvasir-dev in the user's cache directory; for subcommands that of the current context)")
+		"directory of the cluster (default: kvasir-dev in the user's cache directory; for subcommands, the directory of the current context)")
 	l := cmd.Flags()
 	l.IntVar(&f.Nodes, "nodes", 3, "number of data nodes")
 	l.IntVar(&f.Orchestrators, "orchestrators", 1, "number of orchestrators: 1, 3 or 5")
@@ -96,15 +101,14 @@ last.`,
 	l.IntVar(&f.Port, "port", 7400, "first port of node1; the other ports follow from it")
 	l.BoolVar(&f.Autonomy, "autonomy", false,
 		"let the orchestrators replace dead nodes and scale the cluster, by launching and stopping kvnode processes")
-	l.Float64Var(&f.CPULimit, "cpu-limit", 0, "CPU cores that count as 100% utilization of a node "+
-		"(default: all; with --autonomy, an equal part for each of the most nodes that there may be)")
+	l.Float64Var(&f.CPULimit, "cpu-limit", 0, "CPU cores that count as 100% utilization of a node (default: all; with --autonomy, all cores divided by the maximum number of nodes)")
 	l.StringVar(&f.Database0, "database-0", "", "name of the namespace that Redis clients use as database 0 (default: redis)")
 	l.BoolVar(&f.Playground, "playground", true, "give a new cluster the namespace playground")
 	l.BoolVar(&f.Secure, "secure", false,
-		"encrypt all connections with certificates made on the spot, and check who may do what; you are the user admin")
+		"encrypt all connections with newly created certificates, and enforce permissions; you are the user admin")
 	l.StringVar(&f.Regions, "regions", "", "regions that the cluster is spread over, such as eu,us,ap; each gets 3 nodes unless --nodes is given")
-	l.BoolVar(&f.Link, "link", false, "start a second cluster 200 ports above, and link the namespaces default")
-	l.Var(terminal.DurationFlag(&f.Delay, 0, 0), "delay", "time of a round trip between two regions, or over the link, such as 40ms")
+	l.BoolVar(&f.Link, "link", false, "start a second cluster 200 ports higher, and link the namespace default of the two clusters")
+	l.Var(terminal.DurationFlag(&f.Delay, 0, 0), "delay", "round-trip time between two regions, or over the link, such as 40ms")
 	l.BoolVar(&f.detach, "detach", false, "return when the cluster is ready, and leave it running")
 	cmd.AddCommand(d.processCommands()...)
 	cmd.AddCommand(d.networkCommands()...)

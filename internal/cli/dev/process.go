@@ -27,9 +27,9 @@ func (d *Commands) processCommands() []*cobra.Command {
 	return []*cobra.Command{
 		d.on(&cobra.Command{
 			Use: "status", Short: "Show the processes of the cluster",
-			Long: `Shows for every process whether it is running, paused or stopped, its process id, and its
-addresses: CLIENT for kvctl, the Go client and gRPC, ADMIN for the console and metrics, HTTP for
-curl and the other clients, and REDIS for clients of Redis.`,
+			Long: `Shows for every process whether it is running, paused or stopped, its process ID, and its addresses:
+CLIENT for kvctl, the Go client and gRPC; ADMIN for the console and metrics; HTTP for curl and the
+other client libraries; and REDIS for Redis clients.`,
 			Example: "  kvctl dev status\n  kvctl dev status -o json",
 		}, func(_ context.Context, c *devcluster.Cluster, _ []string) error { return d.printStatus(c) }),
 		d.on(&cobra.Command{
@@ -43,14 +43,14 @@ is removed.`,
 		d.container(),
 		d.on(&cobra.Command{
 			Use: "kill NAME...", Args: someProcess, Short: "Kill processes with SIGKILL",
-			Long: `Kills processes at once, like a crash: they can neither write their buffers nor tell the other
+			Long: `Kills processes at once, as in a crash: they can neither flush their buffers nor notify the other
 processes. Start them again with kvctl dev start.`,
 			Example: "  kvctl dev kill node2\n  kvctl dev kill node1 node2 orch1",
 		}, signalled("killed", (*devcluster.Cluster).Kill)),
 		d.on(&cobra.Command{
 			Use: "pause NAME...", Args: someProcess, Short: "Pause processes with SIGSTOP",
-			Long: `Pauses processes, and leaves their connections open. To the others they look like overloaded nodes,
-or like nodes behind a broken network. Continue them with kvctl dev resume.`,
+			Long: `Pauses processes, and leaves their connections open. To the other processes they look like
+overloaded nodes, or like nodes behind a broken network. Resume them with kvctl dev resume.`,
 			Example: `  kvctl dev pause node3`,
 		}, signalled("paused", (*devcluster.Cluster).Pause)),
 		d.on(&cobra.Command{
@@ -99,9 +99,11 @@ func (d *Commands) start() *cobra.Command {
 	var recovery string
 	cmd := d.on(&cobra.Command{
 		Use: "start NAME...", Args: someProcess, Short: "Start stopped processes",
-		Long: `Starts stopped processes in the background with the data that they have, and waits until they are
-ready. A process that is not ready in time keeps running. A node that was removed from the cluster,
-for example because it was dead for longer than replace_after, can only join again with --wipe.`,
+		Long: `Starts stopped processes in the background with their existing data, and waits until they are ready.
+A process that is not ready in time keeps running.
+
+A node that was removed from the cluster, for example because it was down for longer than the
+setting replace_after, can join again only with --wipe.`,
 		Example: `  kvctl dev start node2
   kvctl dev start node2 --wipe
   kvctl dev start orch1 orch2 orch3
@@ -138,11 +140,11 @@ func (d *Commands) add() *cobra.Command {
 	var reporting bool
 	cmd := d.on(&cobra.Command{
 		Use: "add", Short: "Add and start another node",
-		Long: `Adds the data node with the next free number, and starts it in the background. It becomes a spare:
-it coordinates requests and holds no data, until it is given slots (see kvctl ring apply).
+		Long: `Adds a data node with the next free number, and starts it in the background. The new node is a
+spare: it coordinates requests, but holds no data until you give it some with kvctl ring apply.
 
-With --reporting it adds a node that keeps copies for reports, of the namespaces that have a policy
-for them (see kvctl namespace set --reporting).`,
+With --reporting, the command adds a reporting node. That node keeps copies of the namespaces that
+have a reporting policy (see kvctl namespace set --reporting).`,
 		Example: "  kvctl dev add\n  kvctl dev add --zone z2\n  kvctl dev add --reporting",
 	}, func(ctx context.Context, c *devcluster.Cluster, _ []string) error {
 		add, becomes := c.AddNode, "a spare: it coordinates requests and holds no data"

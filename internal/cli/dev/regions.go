@@ -101,9 +101,10 @@ func (d *Commands) networkCommands() []*cobra.Command {
 	}
 	return []*cobra.Command{
 		d.on(&cobra.Command{
-			Use: "cut REGION...", Short: "Cut regions off, or the link",
-			Long: `Cuts some regions of kvctl dev --regions off from all others, until kvctl dev heal. The name link
-stands for the connection between the clusters of kvctl dev --link. Clients still reach every node.`,
+			Use: "cut REGION...", Short: "Simulate a network partition between regions, or between linked clusters",
+			Long: `Cuts some regions of kvctl dev --regions off from all other regions, until you run kvctl dev heal.
+The name link stands for the connection between the two clusters of kvctl dev --link. Clients still
+reach every node.`,
 			Example: "  kvctl dev cut ap\n  kvctl dev cut link",
 		}, cut),
 		d.on(&cobra.Command{Use: "heal", Short: "Undo kvctl dev cut", Example: "  kvctl dev heal"}, cut),

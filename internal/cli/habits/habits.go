@@ -53,7 +53,7 @@ var Known = func() map[string]Habit {
 
 		{"to see the changes of keys as they happen", "watch ARGS", []string{"subscribe", "tail", "changes", "feed"}},
 		{"to see who watches which keys", "watch ls", []string{"watches"}},
-		{"to change several keys at one moment", "transaction FILE", []string{"txn", "multi", "exec"}},
+		{"to change several keys atomically", "transaction FILE", []string{"txn", "multi", "exec"}},
 		{"to store a value only if there is none", "put KEY VALUE --if-absent", []string{"setnx"}},
 		{"to add to a number", "incr KEY NUMBER", []string{"incrby", "decr", "decrby"}},
 		{"Kvasir has no hashes, lists and sets; to store a whole value", "put KEY VALUE",

@@ -32,7 +32,7 @@ func TestHabits(t *testing.T) {
 		"node describe node1":      "type `kvctl node status node1`",
 		"config get replace_after": "type `kvctl config show`",
 		"subscribe user/1":         "there is no command \"kvctl subscribe\": to see the changes of keys as they happen, type `kvctl watch user/1`",
-		"txn -i":                   "to change several keys at one moment, type `kvctl transaction FILE`",
+		"txn -i":                   "to change several keys atomically, type `kvctl transaction FILE`",
 		"INCR visits":              "there is no command \"kvctl INCR\": write it in lower case, `kvctl incr`",
 		"incrby visits 5":          "to add to a number, type `kvctl incr KEY NUMBER`",
 		"SET k v":                  "write it in lower case, `kvctl set`",

@@ -18,14 +18,17 @@ import (
 func Compare(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f, redis, limit, partial := &terminal.RecordFlags{}, &redisFlags{}, 100, false
 	cmd := &cobra.Command{
-		Use: "compare REDIS", Short: "Compare a namespace with a Redis, and name the keys that differ",
-		Long: `Compares all keys of a namespace and of a Redis, with their values, members and expiries. The
-address is as in kvctl import; without a number, it stands for all databases. The exit code is 0
-only if they are equal. Expiries may differ by 2 s, and distances that STOREDIST has computed in
-their last digits.
+		Use: "compare REDIS", Short: "Compare a namespace with a Redis server, and list the keys that differ",
+		Long: `Compares all keys of a namespace with those of a Redis server: values, members and expiry times.
+Write the address as for kvctl import. An address without a database number stands for all
+databases.
 
-It can run while kvctl import --follow does. A key that differs is compared three more times. If
-Redis has changed it meanwhile, it is named as busy: the follower may just be behind.`,
+The exit code is 0 only if the two are equal. Expiry times may differ by 2 s, and distances that
+STOREDIST has computed may differ in their last digits.
+
+The command can run at the same time as kvctl import --follow. A key that differs is compared three
+more times. If Redis has changed the key in the meantime, the key is reported as busy, because the
+import may just be behind.`,
 		Example: "  kvctl compare redis://localhost:6379 -n redis\n  kvctl compare redis://localhost:6379 -n redis --partial -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, timeout := cmd.Context(), connect.BulkTimeoutOf(cluster, cmd)
@@ -49,7 +52,7 @@ Redis has changed it meanwhile, it is named as busy: the follower may just be be
 	}
 	f.AddNamespace(cmd)
 	redis.add(cmd)
-	cmd.Flags().Var(terminal.CountFlag(&limit, 1, 1_000_000), "limit", "how many keys to name at most")
+	cmd.Flags().Var(terminal.CountFlag(&limit, 1, 1_000_000), "limit", "maximum number of keys to list")
 	cmd.Flags().BoolVar(&partial, "partial", false, "exit with 0 if only busy keys differ")
 	return cmd
 }

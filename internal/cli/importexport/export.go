@@ -59,48 +59,50 @@ func Export(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	var redis redisFlags
 	cmd := &cobra.Command{
 		Use:   "export [REDIS]",
-		Short: "Write records as rows, in key order, or into a Redis",
-		Long: `Writes records to stdout as rows, in key order. Importing them again creates the same records,
-except for JSON objects that are written as columns.
+		Short: "Export records to a file or into a Redis server",
+		Long: `Writes the records of a namespace to stdout as rows, in key order. Importing the rows again creates
+the same records, except for JSON objects that are written as columns. --timeout applies to each
+request (default 30s).
 
-Without --format, it writes the columns that the records were imported from: the cells of rows, or
-the fields of JSON objects under a header row. The first 1000 records decide. Later ones that do not
-have these columns are reported, and the exit code is 1.
+Without --format, the command writes the columns that the records were imported from: the cells of
+rows, or the fields of JSON objects under a header row. The first 1000 records determine the
+columns. Later records that do not have these columns are reported, and the exit code is 1.
 
-csv has two columns, the key and the value, in quotes if necessary. With --value-as row, or with a
---header of more than two names, a value that is itself a row, as kvctl import creates it from
-several columns, is written as its columns. tsv has the key, and the value unchanged. Records that
-the format cannot represent are reported, and the exit code is 1; jsonl and parquet can represent
-all values, and jsonl also the collections of Redis.
+jsonl and parquet can represent all values, and jsonl also Redis collections. Records that the
+format cannot represent are reported, and the exit code is 1.
 
-In csv and tsv, a cell that begins with =, +, - or @ and is no negative number gets an apostrophe
-and an invisible character (U+2060) in front, so that spreadsheets do not run it as a formula. kvctl
-import removes both. For other programs, such as a database, --verbatim leaves them out.
+csv has two columns, the key and the value, in quotes if necessary. A value can itself be a row,
+because kvctl import joins several columns into one value. Such a value is written as its columns if
+you pass --value-as row, or a --header of more than two names. tsv has the key, and the value
+unchanged.
 
---header is a header row to write first, because kvctl import does not store it. --key-column can
-then name one of its columns. Values that are JSON objects are written as the columns that have the
-names of their fields. If the header uses semicolons, as many spreadsheets write it, all rows
-use them.
+Spreadsheets run a cell that begins with =, +, - or @ as a formula. So in csv and tsv such a cell,
+unless it is a negative number, gets an apostrophe and an invisible character (U+2060) in front.
+kvctl import removes both. For other applications, such as a database, --verbatim leaves them out.
 
-jsonl (expires_at) and parquet (expires) include the time at which a record expires, and so does csv
-with --expires. If a table leaves such times out, the exit code is 1, unless --expires=false is
-given. --timeout applies to each request (default 30s).
+--header is a header row to write first, because kvctl import does not store the header.
+--key-column can then name one of its columns. If a value is a JSON object, each field is written in
+the column of the same name. If the header uses semicolons, as many spreadsheets do, all rows use
+them.
 
 parquet has the columns key, value, written and expires, and a typed column for each field of JSON
-objects. To find their types, the records pass through a temporary file. --fields=false leaves these
-columns out.
+objects. To find the types, the command passes the records through a temporary file. --fields=false
+leaves the typed columns out.
 
---where selects records as in kvctl report, with or without reporting nodes.
+jsonl (expires_at) and parquet (expires) include the time at which a record expires, and so does csv
+with --expires. If records expire and the output does not say when, the exit code is 1, unless you
+pass --expires=false.
 
---from reporting reads the reporting nodes, so the export does not slow down reads and writes. See
-kvctl report.
+--where selects records as in kvctl report, with or without reporting nodes. --from reporting reads
+from the reporting nodes, so that the export does not slow down reads and writes. See kvctl report.
 
-The export of a conditional namespace is a snapshot, with whole transactions and every write that
-was acknowledged before. It prints the timestamp, which further reads can name with --snapshot.
+The export of a namespace of the kind redis or conditional is a consistent snapshot. It contains
+whole transactions, and every write that was acknowledged before it began. The command prints the
+snapshot's timestamp, which you can pass to further reads with --snapshot.
 
-With an address as in kvctl import, the keys are written into that Redis, with their databases,
-types and expiries. --follow keeps it equal to the namespace: to switch, stop the writers and press
-Ctrl-C. Each change copies its whole key.`,
+To export into a Redis server, pass its address, written as for kvctl import. The keys keep their
+databases, types and expiry times. --follow keeps Redis in sync with the namespace: to switch over
+to Redis, stop the writers and press Ctrl-C. With --follow, each change copies its whole key again.`,
 		Example: `  kvctl export > people.csv
   kvctl export --format tsv --key-column 1 > packages.tsv
   kvctl export --format csv --header key,value > records.csv
@@ -112,13 +114,13 @@ Ctrl-C. Each change copies its whole key.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch i := slices.IndexFunc(forRows, cmd.Flags().Changed); {
 			case len(args) > 0 && !anyAddress.MatchString(args[0]):
-				return terminal.Usagef("the argument is the address of a Redis: to write a file, use kvctl export > %s", parse.ShellWord(args[0]))
+				return terminal.Usagef("the argument is the address of a Redis server: to write a file, use kvctl export > %s", parse.ShellWord(args[0]))
 			case len(args) > 0 && i >= 0:
 				return terminal.Usagef("--%s cannot be used with a Redis", forRows[i])
 			case len(args) > 0:
 				return exportToRedis(cmd.Context(), term, cluster, args[0], f.Namespace, redis, connect.BulkTimeoutOf(cluster, cmd))
 			case redis != redisFlags{}:
-				return terminal.Usagef("--replace, --follow and the flags that begin with --redis need the address of a Redis")
+				return terminal.Usagef("--replace, --follow and the flags that begin with --redis need the address of a Redis server")
 			}
 			if err := f.complete(cmd, format, from, valueAs); err != nil {
 				return err
@@ -139,21 +141,21 @@ Ctrl-C. Each change copies its whole key.`,
 	l := cmd.Flags()
 	l.StringVar(&format, "format", "",
 		"tsv, csv, jsonl or parquet (default: the columns that were imported, as csv, or as tsv if tabs separated them)")
-	l.StringVar(&from, "from", "nodes", "nodes, which answer with quorum reads, or reporting")
+	l.StringVar(&from, "from", "nodes", "where to read: nodes (with quorum reads) or reporting (the reporting nodes)")
 	l.StringVar(&f.keyColumn, "key-column", "1", keyColumnWords)
 	l.StringVar(&f.header, "header", "", "header row of tsv or csv to write first")
 	l.BoolVar(&f.verbatim, "verbatim", false, "with csv and tsv: do not mark cells as text that a spreadsheet would run as formulas")
 	l.StringVar(&valueAs, "value-as", "", "with csv: text writes the value as one column, row as the columns that it contains "+
 		"(default: depends on --header and --key-column)")
 	l.BoolVar(&f.expires, "expires", false, "with csv: add a column with the time at which each record expires; false: csv and tsv may leave it out")
-	l.BoolVar(&f.text, "text", false, "with parquet: columns of text instead of bytes; records that are not UTF-8 are refused")
+	l.BoolVar(&f.text, "text", false, "with parquet: string columns instead of bytes; records that are not UTF-8 are refused")
 	l.BoolVar(&f.fields, "fields", true, "with parquet: add a typed column for each field of JSON objects")
 	l.StringVar(&f.Prefix, "prefix", "", "only keys that begin with this")
 	f.AddWhere(cmd)
 	f.AddStaleness(cmd)
 	redis.add(cmd)
-	l.BoolVar(&redis.replace, "replace", false, "into a Redis: delete its other keys")
-	l.BoolVar(&redis.follow, "follow", false, "keep a Redis equal to the namespace, until Ctrl-C")
+	l.BoolVar(&redis.replace, "replace", false, "when exporting into Redis: delete all other keys there")
+	l.BoolVar(&redis.follow, "follow", false, "keep a Redis server in sync with the namespace, until Ctrl-C")
 	return cmd
 }
 
@@ -332,7 +334,7 @@ func (r *rowsFile) remark() string {
 	}
 	if r.table.Marked > 0 && !r.table.Verbatim {
 		remarks = append(remarks, "cells that a spreadsheet would run as formulas are marked as text in "+display.Plural(r.table.Marked, "row")+": "+
-			"kvctl import removes the marks, and --verbatim leaves them out for other programs")
+			"kvctl import removes the marks, and --verbatim leaves them out for other applications")
 	}
 	if r.table.NeedsQuotesOff() {
 		remarks = append(remarks, "some values have quotes that an import could misread: "+

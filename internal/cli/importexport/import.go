@@ -29,51 +29,55 @@ func Import(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	in := &importFlags{}
 	cmd := &cobra.Command{
 		Use:   "import FILE|-",
-		Short: "Store the rows of a file, or the keys of a Redis",
-		Long: `Stores the rows of a file, or of stdin (-): tsv, csv, a sheet of an Excel workbook (xlsx), JSON
-objects or Parquet, plain or compressed with gzip, zstd or bzip2. If the file can be read in several
-ways, nothing is stored, and the message names the flag that decides.
+		Short: "Import the rows of a file, or the keys of a Redis server",
+		Long: `Imports the rows of a file, or of stdin (-). The formats are tsv, csv, a sheet of an Excel workbook
+(xlsx), JSON objects and Parquet, uncompressed or compressed with gzip, zstd or bzip2. If the file
+can be read in several ways, nothing is stored, and the error names the flag that chooses one.
 
-tsv, csv, xlsx: one column is the key: the one that --key-column names, else the one that the header
-calls key, else the first one. A first row of just key and value is a header without --header.
-If there is a single other column, its text is the value. If there are several, the value is a row
-of them, or a JSON object with --value-as json; --value-column selects one of them. With --value-as
-json-numbers, columns that only have numbers become numbers; codes such as 01067 or 2E3 do not.
+tsv, csv, xlsx: one column is the key. It is the column that --key-column names, or else the column
+that the header calls key, or else the first column. A first row of just key and value is taken as a
+header even without --header. If there is only one other column, it is the value. If there are
+several, the value is a row of these columns, or a JSON object with --value-as json. --value-column
+selects a single column instead. With --value-as json-numbers, columns that contain only numbers
+become JSON numbers; codes such as 01067 or 2E3 stay strings.
 
 jsonl: each object has key (or key_base64) and value (or value_base64), as kvctl export writes them,
-and optionally expires_at. For other objects, --key-field names the field of the key; the value is
-the whole object, or the field that --value-field names. An array of objects works too.
+and optionally expires_at. For other objects, --key-field names the field that contains the key. The
+value is then the whole object, or the field that --value-field names. A JSON array of objects works
+too.
 
-Other databases: the output of etcdctl get -w json, consul kv export and aws dynamodb scan is
-recognised, and so are exports of DynamoDB to S3. Such a file is read twice, and a stream is first
-copied to a temporary file. --format redis reads what redis-cli --csv answers to ECHO, GET and
-PEXPIRETIME of each key.
+parquet: the command reads the columns key and value, or the columns that --key-column and
+--value-column name. If there is no column named value, the value is a JSON object of all other
+columns. The column expires, or the column that --expires-column names, has the time at which a
+record expires.
 
-A running Redis: instead of a file, name redis://HOST:PORT/DATABASE, or rediss:// for TLS, of a
-server, a Sentinel or any node of a cluster. The password comes from the address or from
-REDISCLI_AUTH. All types are copied, with their expiry, into a namespace with --redis. Redis is only
-read. Begin with --dry-run, which needs no cluster. An RDB file of Redis or Valkey works, too.
+Other databases: the command recognises the output of etcdctl get -w json, consul kv export and aws
+dynamodb scan, and DynamoDB exports to S3. Such a file is read twice, so a stream is first copied to
+a temporary file. --format redis reads the replies of redis-cli --csv to ECHO, GET and PEXPIRETIME
+for each key.
 
-With --follow, the namespace is kept equal to all databases, or to the one in the address. To
-switch, stop the writers and press Ctrl-C: the exit code is 0 if the namespace has all. With
---partial, it is also 0 if something was left out, and the last message counts that. After an
-interruption, the same command continues.
+A running Redis: instead of a file, pass redis://HOST:PORT/DATABASE, or rediss:// for TLS. The
+address can be that of a server, a Sentinel, or any node of a Redis Cluster. The password comes from
+the address or from REDISCLI_AUTH. Keys of all types are copied, with their expiry, into a namespace
+of the kind redis. The command only reads from Redis. Begin with --dry-run, which needs no Kvasir
+cluster. You can also import an RDB file of Redis or Valkey.
 
-parquet: the columns key and value, or those of --key-column and --value-column. Without a column
-value, the value is a JSON object of all other columns. The column expires, or the one of
---expires-column, has the time at which a record expires.
+With --follow, the command keeps the namespace in sync with all Redis databases, or with the one in
+the address. To switch over to Kvasir, stop the writers and press Ctrl-C: the exit code is 0 if the
+namespace has all writes. With --partial, the exit code is also 0 if something was left out, and the
+last message says how much. After an interruption, run the same command again to continue.
 
-If several rows have the same key, the last one is kept. For a table with a header or more than two
-columns, the exit code is then 1, unless --key-column or the header names the key. Rows that cannot
-be stored are reported with their line number; the others are stored, and the exit code is 1. Rows
-that have already expired are not stored.
+If several rows have the same key, the last row is kept. For a table with a header or with more than
+two columns, the exit code is then 1, unless --key-column or the header names the key. Rows that
+cannot be stored are reported with their line number; the other rows are stored, and the exit code
+is 1. Rows that have already expired are not stored.
 
-After an interruption, run the import again. --timeout applies to each request (default 30s); a
-batch of values that times out is sent up to five times.
+If an import of a file is interrupted, run it again. --timeout applies to each request (default
+30s). A batch of values that times out is sent up to five times.
 
-A file of 16 MiB or more is sorted first, which spares the nodes most of their compactions. That
-takes up to half of the free space of TMPDIR or /var/tmp; with too little, it is sorted in parts.
-Rows from a pipe are stored as they come.`,
+A file of 16 MiB or more is sorted first, which saves the nodes most of their compaction work.
+Sorting uses up to half of the free disk space of TMPDIR or /var/tmp. If that is too little, the
+file is sorted in parts. Rows from a pipe are stored in the order in which they arrive.`,
 		Example: `  kvctl import packages.tsv
   kvctl import people.csv --header --key-column email --value-as json
   kvctl import users.jsonl.gz --key-field id -n users

@@ -169,11 +169,11 @@ func (in *rowsInput) open(stdin io.Reader, file string, f *importFlags) error {
 		return in.openWorkbook(body, f)
 	}
 	if head, _ := body.Peek(rdb.HeadBytes); rdb.Is(head) {
-		in.style = nameOf(file) + " as a snapshot of Redis"
+		in.style = nameOf(file) + " as a Redis snapshot"
 		return in.openSnapshot(body, regular, f)
 	}
 	if f.kind == kindGuessed && extensionOf(file) == "rdb" {
-		return fmt.Errorf("%s does not begin as a snapshot of Redis does, so it is damaged, or from a later version: "+
+		return fmt.Errorf("%s does not begin like a Redis snapshot (RDB), so it is damaged, or from a later version: "+
 			"copy the keys from the running server, or use --format if the file is no snapshot", nameOf(file))
 	}
 	if err := input.Refuse(body); err != nil {

@@ -47,12 +47,12 @@ func (f *importFlags) add(cmd *cobra.Command) {
 	l.StringVar(&f.keyField, "key-field", "",
 		"field of JSON objects that contains the key, or a path such as user.id; of DynamoDB also PARTITION,SORT")
 	l.StringVar(&f.valueField, "value-field", "", "field of JSON objects that is the value (default: the whole object)")
-	l.StringVar(&f.expiresField, "expires-field", "", "attribute of DynamoDB's items with their time to live")
-	l.Var(terminal.CountFlag(&f.sortDigits, 0, 38), "sort-digits", "length to which zeros fill a numeric sort key of DynamoDB, so that scans keep its order")
+	l.StringVar(&f.expiresField, "expires-field", "", "attribute of DynamoDB items that contains their expiry time (TTL)")
+	l.Var(terminal.CountFlag(&f.sortDigits, 0, 38), "sort-digits", "pad a numeric DynamoDB sort key with leading zeros to this length, so that scans keep its order")
 	l.Var(terminal.TTLFlag(&f.leaseTTL), "lease-ttl",
-		"time to live of etcd's keys with a lease, whose end etcdctl does not write: 60s, 12h, or never")
+		"time to live for etcd keys that have a lease, because etcdctl does not export when a lease ends: 60s, 12h, or never")
 	l.Var(terminal.Parsed(&f.zone, "zone", timezone.Load), "time-zone",
-		"time zone of expiries in parquet that come without one: UTC, +02:00, Europe/Berlin")
+		"time zone of parquet expiry times that have none: UTC, +02:00, Europe/Berlin")
 	l.Var(terminal.Parsed(&f.separator, "character", rows.ParseSeparator), "separator",
 		"character between the columns, such as ; or tab (default: detected)")
 	l.Var(terminal.Parsed(&f.decimal, "character", func(s string) (byte, error) {
@@ -68,8 +68,8 @@ func (f *importFlags) add(cmd *cobra.Command) {
 		return s, nil
 	}), "quotes", "remove quotes around cells: on or off (default: on for csv, detected for tsv)")
 	l.StringVar(&f.encoding, "encoding", "",
-		"encoding of a text that is not UTF-8, such as windows-1252 or gbk; bytes stores cells unchanged")
-	l.BoolVar(&f.labelsAsText, "labels-as-text", false, "store values such as (list of 3), although they look like the labels of collections")
+		"encoding of a file that is not UTF-8, such as windows-1252 or gbk; bytes stores cells unchanged")
+	l.BoolVar(&f.labelsAsText, "labels-as-text", false, "store values such as (list of 3) as strings, although they look like the placeholders of collections")
 	l.BoolVar(&f.partial, "partial", false, "only warn if the import is known to be incomplete; refused rows still give exit code 1")
 	l.StringVar(&f.sheet, "sheet", "", "sheet of an Excel workbook (default: the only one with rows)")
 	l.Var(terminal.CountFlag(&f.skipLines, 0, 1<<20), "skip-lines", "number of lines to skip before the table")
@@ -145,9 +145,9 @@ func (f *importFlags) fit(kind fileKind) error {
 func (f *importFlags) fitOrigin(o rows.Origin) error {
 	switch {
 	case f.expiresField != "" && o != rows.DynamoDB:
-		return terminal.Usagef("--expires-field needs a file of DynamoDB")
+		return terminal.Usagef("--expires-field needs a DynamoDB file")
 	case f.sortDigits != 0 && (o != rows.DynamoDB || !strings.Contains(f.keyField, ",")):
-		return terminal.Usagef("--sort-digits needs a file of DynamoDB, and --key-field PARTITION,SORT")
+		return terminal.Usagef("--sort-digits needs a DynamoDB file, and --key-field PARTITION,SORT")
 	case f.leaseTTL != 0 && o != rows.Etcd:
 		return terminal.Usagef("--lease-ttl needs the output of etcdctl get -w json")
 	}

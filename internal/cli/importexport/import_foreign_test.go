@@ -37,7 +37,7 @@ func testImportOfOtherDatabases(t *testing.T, f *clitest.Cluster) {
 		{etcd, "", 2, "nothing was stored", nil},
 		{etcd, "--format jsonl", 2, "--lease-ttl 60s", nil},
 		{etcd, "--lease-ttl 60s", 0, "as data of etcd", map[string]string{"a": "\xff\x00", "b": "v"}},
-		{etcd, "--expires-field ttl --lease-ttl 60s", 2, "--expires-field needs a file of DynamoDB", nil},
+		{etcd, "--expires-field ttl --lease-ttl 60s", 2, "--expires-field needs a DynamoDB file", nil},
 		{dynamo, "", 2, "--key-field PARTITION,SORT", nil},
 		{dynamo, "--key-field p", 2, `several items have the key "u"`, nil},
 		{dynamo, "--key-field p,s", 0, "as data of DynamoDB", items},

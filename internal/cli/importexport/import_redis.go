@@ -209,7 +209,7 @@ func (s *redisSource) readKey(name string, replies []any, at time.Time, emit fun
 		emit(rows.Row{Record: rec})
 	}
 	if s.expiring {
-		return dump.Refusal("fields of the hash expire, which Kvasir does not support: they are stored without their expiry, so your program must delete them")
+		return dump.Refusal("fields of the hash expire, which Kvasir does not support: they are stored without their expiry, so your application must delete them")
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ type snapshotSource struct {
 // openSnapshot opens an RDB file. If that can be read twice, damage is found before anything is stored: only its end has a checksum.
 func (in *rowsInput) openSnapshot(body *bufio.Reader, regular *os.File, f *importFlags) error {
 	if f.kind != kindGuessed || f.keyColumnGiven || f.fit(kindRedis) != nil {
-		return terminal.Usagef("the flags for formats, columns and fields cannot be used with a snapshot of Redis")
+		return terminal.Usagef("the flags for formats, columns and fields cannot be used with a Redis snapshot")
 	}
 	if regular != nil {
 		again, _, err := input.Unpack(io.NewSectionReader(regular, 0, in.size))

@@ -19,7 +19,7 @@ func TestImportOfDoubtfulSnapshots(t *testing.T) {
 		t.Fatal(err)
 	}
 	clitest.Simulate(t, sim.Config{Nodes: 1}, func(t *testing.T, f *clitest.Cluster) {
-		f.Run("import", named).Want(t, 1, "does not begin as a snapshot")
+		f.Run("import", named).Want(t, 1, "does not begin like a Redis snapshot")
 		for _, head := range []string{"VALKEY987", "REDIS1234", "REDISNEXT"} {
 			f.Run("import", clitest.File(t, head+oneKey)).Want(t, 1, "from a later version", "nothing was stored")
 		}

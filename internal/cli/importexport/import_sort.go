@@ -72,7 +72,7 @@ func (s *rowSorter) add(ctx context.Context, it item) error {
 		return nil
 	}
 	if s.passes == 0 {
-		s.im.progress.Say("there is too little room for temporary files, so the file is sorted in parts, which is slower: " +
+		s.im.progress.Say("there is too little disk space for temporary files, so the file is sorted in parts, which is slower: " +
 			"TMPDIR should name a directory with four times the file's size free")
 	}
 	return s.store(ctx, false)

@@ -215,7 +215,7 @@ func (im *importer) itemOf(row rows.Row) (item, error) {
 		return item{}, fmt.Errorf("the value has %d bytes: the limit is %d", len(row.Value), im.maxValue)
 	case !row.Plain && !im.flags.labelsAsText && partition.MayBeLabel(row.Value):
 		return item{}, fmt.Errorf("key %.100q has the label of a collection, %s, instead of its members: "+
-			"copy collections with kvctl export --format jsonl, or use --labels-as-text if this is a text", row.Key, row.Value)
+			"copy collections with kvctl export --format jsonl, or use --labels-as-text if this is a string", row.Key, row.Value)
 	}
 	return item{row, maphash.Bytes(im.seed, row.Key), costOf(row)}, nil
 }

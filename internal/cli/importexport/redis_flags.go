@@ -26,20 +26,20 @@ type redisFlags struct {
 // add adds those that say how to reach it.
 func (f *redisFlags) add(cmd *cobra.Command) {
 	l := cmd.Flags()
-	l.StringVar(&f.ca, "redis-ca", "", "with rediss://: PEM file with the authority of the server (default: those of the system)")
+	l.StringVar(&f.ca, "redis-ca", "", "with rediss://: PEM file with the server's certificate authority (CA) (default: the system's CAs)")
 	l.StringVar(&f.cert, "redis-cert", "", "with rediss://: PEM file with a client certificate")
 	l.StringVar(&f.key, "redis-key", "", "with rediss://: PEM file with the key of --redis-cert")
-	l.StringVar(&f.master, "redis-master", "", "if the address is that of a Sentinel which watches several: the `name` of the master")
+	l.StringVar(&f.master, "redis-master", "", "the `name` of the master, if the address is that of a Sentinel that monitors several")
 	cmd.MarkFlagsRequiredTogether("redis-cert", "redis-key")
 }
 
 func (f *redisFlags) addForImport(cmd *cobra.Command) {
 	f.add(cmd)
 	l := cmd.Flags()
-	l.BoolVar(&f.oneNode, "redis-one-node", false, "of a Redis Cluster, read only the named node instead of all primaries")
-	l.BoolVar(&f.replace, "replace", false, "from Redis: delete all other keys of the namespace")
-	l.BoolVar(&f.follow, "follow", false, "keep the namespace equal to a Redis that serves, until Ctrl-C")
-	l.BoolVar(&f.dryRun, "dry-run", false, "tell what a Redis has, what would be refused, and what to run; store nothing")
+	l.BoolVar(&f.oneNode, "redis-one-node", false, "with a Redis Cluster: read only the named node instead of all primaries")
+	l.BoolVar(&f.replace, "replace", false, "when importing from Redis: delete all other keys of the namespace")
+	l.BoolVar(&f.follow, "follow", false, "keep the namespace in sync with a running Redis server, until Ctrl-C")
+	l.BoolVar(&f.dryRun, "dry-run", false, "report what a Redis server contains, what would be refused, and which commands to run; store nothing")
 	cmd.MarkFlagsMutuallyExclusive("redis-one-node", "replace")
 	cmd.MarkFlagsMutuallyExclusive("redis-one-node", "follow")
 }

@@ -40,13 +40,15 @@ func Add(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add CONTEXT...",
 		Short: "Link namespaces of this cluster with other clusters",
-		Long: `Links namespaces with the clusters of some contexts. The nodes of each cluster must reach those of
-the others. The command creates a namespace that is missing, turns its feed on, and with TLS gives
-each cluster a user in the other one. Records that exist are copied in the background.
+		Long: `Links namespaces of this cluster with the clusters of the given contexts. The nodes of each cluster
+must be able to reach the nodes of the others. The command creates the namespace where it is
+missing, and turns on its feed. With TLS, it also creates a user for each cluster in the other one.
+Existing records are copied in the background.
 
-No cluster passes writes on. So a third cluster names both others in one command.
+A cluster does not forward the writes that it receives over a link. So to add a third cluster, name
+both other clusters in one command.
 
-For a link that exists, the command renews the endpoints, the users and --keep-conflicts.`,
+If the link already exists, the command updates its endpoints, its users and --keep-conflicts.`,
 		Example: `  kvctl link add us -n orders
   kvctl link add archive -n orders --one-way --prefix invoice/
   kvctl --context ap link add eu us -n orders`,
@@ -76,7 +78,7 @@ For a link that exists, the command renews the endpoints, the users and --keep-c
 	f.StringVar(&wanted.Prefix, "prefix", "", "only the keys that begin with this")
 	f.Var(oneOf(&oneWay, "out", "in"), "one-way", "this cluster only sends; with --one-way=in it only receives")
 	f.Lookup("one-way").NoOptDefVal = "out"
-	f.Var(oneOf(&keep, keepOurs, keepTheirs, keepBoth), "keep", "whose records stay if both sides have some: ours, theirs or both")
+	f.Var(oneOf(&keep, keepOurs, keepTheirs, keepBoth), "keep", "which records to keep if both clusters have some: ours, theirs or both")
 	f.Var(terminal.DurationFlag(&wanted.KeepConflicts, 0, 0), "keep-conflicts", "how long values that lose a conflict stay in NAMESPACE-conflicts, such as 7d")
 	return term.AddYes(addNamespaces(cmd, &namespaces, "namespaces to link"))
 }
@@ -96,15 +98,16 @@ func Reset(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command 
 	var keep string
 	cmd := &cobra.Command{
 		Use:   "reset LINK...",
-		Short: "Begin links again that have stopped",
-		Long: `Begins links again, as after a restore, or after a cut of more than max_link_age. The clusters no
-longer know what the other one has deleted, so you choose whose records stay:
+		Short: "Restart links that have stopped",
+		Long: `Restarts links that have stopped, for example after a restore, or after an interruption longer than
+the setting max_link_age. Each cluster no longer knows what the other one has deleted, so you choose
+with --keep which records to keep:
 
   ours    the other cluster gets an empty namespace, which is filled from this one
   theirs  this cluster gets an empty namespace, which is filled from the other one
-  both    each gets the records of the other, so deleted records may return
+  both    each cluster gets the records of the other, so deleted records may return
 
-The records that are replaced stay in a namespace with another name until you drop it.`,
+The replaced records stay in a namespace with another name until you drop it.`,
 		Example: `  kvctl link reset us --keep ours
   kvctl --context ap link reset eu us -n orders --keep theirs`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -126,7 +129,7 @@ The records that are replaced stay in a namespace with another name until you dr
 			return p.show(cmd.Context())
 		},
 	}
-	cmd.Flags().Var(oneOf(&keep, keepOurs, keepTheirs, keepBoth), "keep", "whose records stay: ours, theirs or both")
+	cmd.Flags().Var(oneOf(&keep, keepOurs, keepTheirs, keepBoth), "keep", "which records to keep: ours, theirs or both")
 	return term.AddYes(addNamespaces(cmd, &namespaces, ofAllNamespaces))
 }
 

@@ -22,13 +22,13 @@ func Ls(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Long: `Lists the links of this cluster. BEHIND is how long writes of the other cluster take to arrive here.
 CONFLICTS counts the writes that have lost against a concurrent write in either cluster.
 
-  starting  the clusters have not heard of each other yet
+  starting  the clusters have not contacted each other yet
   copying   new writes arrive, and older records are being copied
-  running   writes arrive; a line says if they take more than a minute
-  paused    by kvctl link pause, on either side
+  running   writes arrive; an extra line says if they take more than a minute
+  paused    paused with kvctl link pause, in either cluster
   cut       the other cluster does not answer
-  stalled   something else is wrong, and a line says what
-  stopped   it needs kvctl link reset`,
+  stalled   something else is wrong, and an extra line says what
+  stopped   the link needs kvctl link reset`,
 		Example: `  kvctl link ls
   kvctl link ls -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

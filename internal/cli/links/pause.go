@@ -16,9 +16,10 @@ import (
 func Pause(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return steer(term, cluster, "paused", func(ids []uint64) *adminv1.ChangeLinksRequest { return &adminv1.ChangeLinksRequest{Pause: ids} }, &cobra.Command{
 		Use:   "pause LINK...",
-		Short: "Stop links for a while, in both directions",
-		Long: `Stops links in both directions, as if they were cut. Both clusters can still be written. Deleted
-records stay on their disks meanwhile. After max_link_age, a link is given up.`,
+		Short: "Pause links in both directions",
+		Long: `Pauses links in both directions, as if the network between the clusters were cut. Both clusters
+still accept writes. Deleted records stay on their disks during the pause. If the pause lasts longer
+than the setting max_link_age, the link stops, and needs kvctl link reset.`,
 		Example: "  kvctl link pause us",
 	})
 }
@@ -26,7 +27,7 @@ records stay on their disks meanwhile. After max_link_age, a link is given up.`,
 func Resume(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return steer(term, cluster, "resumed", func(ids []uint64) *adminv1.ChangeLinksRequest { return &adminv1.ChangeLinksRequest{Resume: ids} }, &cobra.Command{
 		Use:     "resume LINK...",
-		Short:   "Continue links that were paused in this cluster",
+		Short:   "Resume links that were paused in this cluster",
 		Example: "  kvctl link resume us",
 	})
 }

@@ -146,7 +146,7 @@ func (p *plan) checkNamespace(_ context.Context, e *end) error {
 	ns, other := e.namespace(), e.opposite.namespace()
 	if name := topology.ConflictsOf(e.Namespace); e.KeepConflicts > 0 {
 		if kept := e.at.t.Namespace(name); topology.CheckName("namespace", name) != nil || kept != nil && kept.Conditional {
-			return refuse("conflicts cannot be kept in %s: %s must be a possible name, and not that of a conditional namespace", e.at.name, name)
+			return refuse("conflicts cannot be kept in %s: %s must be a valid name, and not that of a conditional namespace", e.at.name, name)
 		}
 	}
 	switch {
@@ -237,7 +237,7 @@ func (p *plan) chooseRecords(ctx context.Context, e *end) error {
 	case p.keep == keepOurs && !own, p.keep == keepTheirs && own:
 		if e.Prefix != "" || !e.Receives || len(others) > 0 {
 			return refuse("namespace %s of %s cannot be replaced: that needs a link without a prefix that leads there, and no links that the command "+
-				"does not name. Swap it with an empty one, and use --keep both. Do not delete its records: the deletions would travel", e.Namespace, e.at.name)
+				"does not name. Swap it with an empty one, and use --keep both. Do not delete its records: the deletions would be replicated", e.Namespace, e.at.name)
 		}
 		e.emptied = !slices.ContainsFunc(p.endsAt(e.at), func(o *end) bool { return o.emptied && o.Namespace == e.Namespace })
 		if e.emptied {

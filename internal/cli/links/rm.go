@@ -25,10 +25,10 @@ func Rm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Use:   "rm LINK...",
 		Short: "Remove links, once all writes have arrived",
 		Long: `Waits until each cluster has all writes that the other one acknowledged before this command, and
-then removes the links in both. The records stay. To take one of three clusters out, run the command
-there, and name both others.
+then removes the links in both clusters. The records stay. To take one of three clusters out, run
+the command in that cluster, and name both others.
 
-With --force it does not wait, and the other cluster may be gone.`,
+With --force, the command does not wait, and works even if the other cluster is gone.`,
 		Example: `  kvctl link rm us
   kvctl link rm us -n orders --force`,
 		RunE: func(cmd *cobra.Command, args []string) error {

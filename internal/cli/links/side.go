@@ -21,9 +21,11 @@ import (
 )
 
 // Help is the help of kvctl link.
-const Help = `A link keeps a namespace equal in two clusters. Both can be written at any time, also while they
-cannot reach each other. Of two writes of a key, the later one wins. The other cluster is named by
-its context: see kvctl context. You need the right operate in both.`
+const Help = `A link replicates a namespace asynchronously between two clusters. Both clusters accept writes at
+any time, even while they cannot reach each other. If both write the same key, the later write wins.
+
+Name the other cluster by its context: see kvctl context. You need the permission operate in both
+clusters.`
 
 // side is one of the clusters of a command.
 type side struct {

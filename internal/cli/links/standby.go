@@ -22,10 +22,15 @@ import (
 )
 
 // StandbyHelp is the help of kvctl standby.
-const StandbyHelp = `A standby is a read-only copy of a namespace of any kind in another cluster, about six seconds
-behind. A switch exchanges the roles and loses nothing. If the primary is lost, a promotion finds
-one moment of it, with whole transactions. The other cluster is named by its context: see kvctl
-context. You need the right operate in both.`
+const StandbyHelp = `A standby is a read-only copy of a namespace of any kind in another cluster, about a second behind
+the original, which is called the primary.
+
+A switch exchanges the roles of primary and standby, and loses no writes. If the primary is lost, a
+promotion makes the standby writable. The standby then has a consistent snapshot of the primary,
+with whole transactions.
+
+Name the other cluster by its context: see kvctl context. You need the permission operate in both
+clusters.`
 
 // standbyCommand returns a command that is about the namespaces of its flag -n, one after the other.
 func standbyCommand(cmd *cobra.Command, cluster *connect.Connection, do func(_ context.Context, own *side, namespace string, args []string) error) *cobra.Command {
@@ -62,15 +67,19 @@ func StandbyAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 	wait := true
 	cmd := standbyCommand(&cobra.Command{
 		Use: "add CONTEXT", Short: "Give namespaces of this cluster a standby in another one",
-		Long: `Gives namespaces a standby in the cluster of a context, and waits until that has all records. The
-nodes and orchestrators of each cluster must reach the nodes of the other one. The command turns the
-feed on, creates the namespace there, and with TLS gives each cluster a user in the other one. If
-the namespace has records there, it asks first, and these stay in NAME-before. Database 0 of Redis
-becomes that there, too, unless another one is in use.
+		Long: `Creates a standby of each namespace in the cluster of a context, and waits until the standby has all
+records. The nodes and orchestrators of each cluster must be able to reach the nodes of the other
+one.
+
+The command turns on the namespace's feed, and creates the namespace in the other cluster. With TLS,
+it also creates a user for each cluster in the other one. If the namespace already has records in
+the other cluster, the command asks first, and keeps these records in NAME-before. If the namespace
+is Redis database 0 here, it also becomes database 0 there, unless another database 0 is in use
+there.
 
 The standby follows the TTL and the size limit of the primary, and audits at least as much. Users
-and permissions are not copied. For a pair that exists, the command renews the endpoints and the
-users.`,
+and permissions are not copied. If the standby already exists, the command updates the endpoints and
+the users.`,
 		Example: "  kvctl standby add west -n orders",
 	}, cluster, func(ctx context.Context, own *side, namespace string, args []string) error {
 		peer, err := own.other(ctx, args[0])
@@ -181,7 +190,7 @@ func (s *side) shareDatabase0(ctx context.Context, term *terminal.Terminal, name
 		term.Sayf("%s: namespace %s is database 0 for Redis clients", s.name, namespace)
 		return
 	}
-	term.Warn("in %s, clients of Redis get namespace %s, which %s. To give them %s, run kvctl --context %[1]s config set %[5]s %s",
+	term.Warn("in %s, Redis clients get namespace %s, which %s. To give them %s, run kvctl --context %[1]s config set %[5]s %s",
 		s.name, present, why, namespace, topology.KeyDatabase0, value)
 }
 
@@ -201,11 +210,13 @@ func (s *side) peerOf(ctx context.Context, r *adminv1.GetStandbyResponse) (*side
 func StandbyRm(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var force bool
 	cmd := standbyCommand(&cobra.Command{
-		Use: "rm", Short: "End the pairing of namespaces",
-		Long: `Ends a pair in both clusters. The standby keeps its records, and stays read-only until you drop it.
-It may have a part of a transaction then: to use its records, run kvctl standby promote instead.
+		Use: "rm", Short: "Stop replicating namespaces to their standbys",
+		Long: `Ends the pairing of primary and standby in both clusters. The standby keeps its records, and stays
+read-only until you drop it. It may contain only a part of a transaction, so if you want to use its
+records, run kvctl standby promote instead.
 
-With --force, only this cluster's end is removed, and the other cluster may be gone.`,
+With --force, the pairing is removed only in this cluster. That works even if the other cluster is
+gone.`,
 		Example: `  kvctl standby rm -n orders
   kvctl standby rm -n orders --force`,
 	}, cluster, func(ctx context.Context, own *side, namespace string, _ []string) error {
@@ -235,6 +246,6 @@ With --force, only this cluster's end is removed, and the other cluster may be g
 		}
 		return term.PrintLine(display.Object{"namespace", namespace, "removed", true}, "namespace %s is no longer paired with %s", namespace, endOf(r).Peer)
 	})
-	cmd.Flags().BoolVar(&force, "force", false, "remove only this cluster's end")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the pairing only in this cluster")
 	return cmd
 }

@@ -20,12 +20,12 @@ import (
 
 func StandbySwitch(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return standbyCommand(&cobra.Command{
-		Use: "switch", Short: "Exchange the roles of primary and standby, without a loss",
-		Long: `Holds the requests of the primary until the standby has all writes, which takes about a second, and
-then exchanges the roles. The former primary refuses writes from then on, so applications have to
-turn to the other cluster. It copies all records once more, and can then be switched back.
+		Use: "switch", Short: "Exchange the roles of primary and standby, without losing writes",
+		Long: `Holds the primary's requests until the standby has all writes, which takes about a second, and then
+exchanges the roles. The former primary refuses writes from then on, so applications must connect to
+the other cluster. The former primary copies all records once more. After that, you can switch back.
 
-Run it in either cluster. It needs every node of the primary's cluster.`,
+Run the command in either cluster. Every node of the primary's cluster must be running.`,
 		Example: "  kvctl standby switch -n orders",
 	}, cluster, func(ctx context.Context, from *side, namespace string, _ []string) error {
 		r, err := from.standby(ctx, namespace)
@@ -85,10 +85,11 @@ func untilPrimary(r *adminv1.GetStandbyResponse) string {
 
 func StandbyPromote(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return term.AddYes(standbyCommand(&cobra.Command{
-		Use: "promote", Short: "Make a standby of this cluster the primary, after the loss of the other one",
-		Long: `Makes a standby writable, with what it has: one moment of the primary, whose time the command tells.
-Later writes are lost, so use kvctl standby switch while the primary runs. New versions are greater
-than all that the former primary has issued until now.
+		Use: "promote", Short: "Fail over to a standby in this cluster, after the loss of the primary",
+		Long: `Makes a standby writable. Its records are a consistent snapshot of the primary, and the command
+prints the time of that snapshot. Later writes are lost, so use kvctl standby switch as long as the
+primary is running. New writes get greater versions than all that the former primary has issued
+until now.
 
 If the former primary returns, it refuses writes as soon as it reaches this cluster. It then becomes
 the standby, and keeps its records in NAME-before. Until then, keep applications away from it.`,
@@ -183,8 +184,9 @@ func stateText(r *adminv1.GetStandbyResponse) string {
 
 func StandbyLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Short: "List the pairs, and how far behind their standbys are",
-		Long:    "Lists this cluster's ends of pairs. BEHIND is the age of the moment that a promotion would find.",
+		Use: "ls", Short: "List primaries and standbys, and how far behind the standbys are",
+		Long: `Lists the namespaces of this cluster that have a standby or are a standby. BEHIND is the age of the
+point in time that a promotion would recover.`,
 		Example: "  kvctl standby ls\n  kvctl standby ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			own, err := ownSide(cmd.Context(), cluster)

@@ -39,17 +39,19 @@ func ClusterRoll(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 	r := &roll{term: term, cluster: cluster}
 	cmd := &cobra.Command{
 		Use:   "roll [NAME]...",
-		Short: "Restart every process, one after the other",
-		Long: `Restarts the processes of the cluster, or the named ones: first the nodes, then the orchestrators,
-their leader last. Each process shuts down in order and runs its program again with the same
-arguments, which may be a newer version by then. No other program needs to start it. The next
-process follows when all nodes are healthy, reach each other, have the latest topology and keep no
-hints for each other, and all orchestrators have caught up. No request of a client fails, if every
-namespace can do without one node.
+		Short: "Restart every process, one at a time (rolling restart)",
+		Long: `Restarts all processes of the cluster, or the named ones: first the nodes, then the orchestrators,
+and their leader last. No client request fails, provided that every namespace can tolerate one node
+being down.
 
-Nothing is restarted while a node is down or an operation is in progress, and the roll is refused if
-that lasts for 10 s. If a process does not come back, the command ends and says how to continue. An
-interrupt ends it after the process that is being restarted, a second one at once.`,
+Each process shuts down gracefully, and then runs its executable again with the same arguments. So
+it needs no service manager, and runs a newer version if you have installed one. The next process is
+restarted when all nodes are healthy, reach each other, have the latest topology and keep no hints
+for each other, and all orchestrators have caught up.
+
+Nothing is restarted while a node is down or an operation is in progress. If that lasts for 10 s,
+the command gives up. If a process does not come back, the command ends and prints how to continue.
+Ctrl-C ends the command after the current restart, and a second Ctrl-C ends it at once.`,
 		Example: `  kvctl cluster roll --dry-run
   kvctl cluster roll
   kvctl cluster roll --orchestrators
@@ -68,7 +70,7 @@ interrupt ends it after the process that is being restarted, a second one at onc
 	f.BoolVar(&r.nodes, "nodes", false, "only the nodes")
 	f.BoolVar(&r.orchestrators, "orchestrators", false, "only the orchestrators")
 	f.Var(terminal.DurationFlag(&r.timeout, 5*time.Minute, time.Second), "wait-timeout",
-		"how long a process may take to serve again, and the cluster then to be ready for the next restart")
+		"how long to wait until a process is ready again, and then until the cluster is ready for the next restart")
 	f.Var(terminal.TimeFlag(&r.before), "started-before",
 		"leave out processes that were started since this time, such as 2026-11-20T09:30:00Z, to continue an earlier roll")
 	f.BoolVar(&r.dryRun, "dry-run", false, "only show what would be restarted, and whether that is possible now")

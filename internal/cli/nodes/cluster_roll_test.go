@@ -360,7 +360,7 @@ func TestRollEndsEarly(t *testing.T) {
 		t.Parallel()
 		simulateRoll(t, 3, 1, func(t *testing.T, f *rolling) {
 			f.refuses = "node2"
-			f.Run("cluster", "roll", "node2", "node3").Want(t, terminal.ExitError, "node2 was not restarted: node2 goes on, as it could not start again: bad configuration")
+			f.Run("cluster", "roll", "node2", "node3").Want(t, terminal.ExitError, "node2 was not restarted: node2 keeps running, because it could not start again: bad configuration")
 			f.WantRestarts("")
 		})
 	})

@@ -21,11 +21,12 @@ func HintsLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 	cmd := &cobra.Command{
 		Use:   "ls [NODE]",
 		Short: "List the hints that nodes keep, by vnode",
-		Long: `Lists the hints that all nodes keep, or the given one. No hint of a vnode is older than OLDEST.
+		Long: `Lists the hints that all nodes keep, or that the given node keeps. OLDEST is an upper bound on the
+age of a vnode's hints.
 
-The second table shows the limits of each node, and the hints it lost since its process started:
-dropped hints did not fit within the limits, expired ones became too old. Repair then brings the
-records to the other nodes.`,
+The second table shows the limits of each node, and the hints that it has lost since its process
+started: dropped hints exceeded the limits, and expired hints became too old. Repair delivers these
+records to the other nodes instead.`,
 		Example: `  kvctl hints ls
   kvctl hints ls node2
   kvctl hints ls --target node3

@@ -42,14 +42,15 @@ func NodeStatus(term *terminal.Terminal, cluster *connect.Connection) *cobra.Com
 	return &cobra.Command{
 		Use:   "status [NODE]",
 		Short: "Show how busy and how healthy nodes are",
-		Long: `Shows how busy and how healthy nodes are: CPU as a share of what the process may use (mean of 60 s),
-memory, disk, operations per second with their p50 and p99, queues, hints kept for other nodes, and
-the node's clock compared to the median of its peers. AGE is how old the figures are. Nodes whose
-figures are older than 10 s are asked directly.
+		Long: `Shows the load and the health of nodes: CPU as a share of what the process may use (mean of 60 s),
+memory, disk, operations per second with their p50 and p99 latency, queues, hints kept for other
+nodes, and the node's clock compared with the median of its peers. AGE is how old the figures are.
+If a node's figures are older than 10 s, the command asks the node directly.
 
-For a single node it also shows why the node is considered healthy or not, and since when: the last
-checks of the orchestrators, what gossip says, and which connections to other nodes are missing. A
-node that is slow, or that only a few others cannot reach, stays healthy, and the output says so.`,
+For a single node, the command also shows why the node is considered healthy or unhealthy, and since
+when: the orchestrators' last checks, the node's state in gossip, and which connections to other
+nodes are missing. A node that is slow, or that only a few others cannot reach, stays healthy, and
+the output says so.`,
 		Example: `  kvctl node status
   kvctl node status node2
   kvctl node status '#17' -o json`,

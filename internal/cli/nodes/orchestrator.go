@@ -23,10 +23,11 @@ import (
 )
 
 // OrchestratorHelp is the help of kvctl orchestrator.
-const OrchestratorHelp = `Shows and changes the set of orchestrators, without downtime. A majority of them must be running.
-Nodes learn the new set by themselves.
+const OrchestratorHelp = `Orchestrators (kvorch) monitor the nodes, and decide which nodes hold which keys. They store no
+records. These commands show and change the set of orchestrators, without downtime. A majority of
+the orchestrators must be running. Nodes learn the new set automatically.
 
-To give an orchestrator another address, no command is needed: change its own entry in the setting
+To change the address of an orchestrator, you need no command: change its own entry in its setting
 peers, and restart it with its data directory.`
 
 // leaderPatience is how long a command repeats a change while the orchestrators have no leader. The change itself causes an election.
@@ -58,8 +59,9 @@ func OrchestratorLs(term *terminal.Terminal, cluster *connect.Connection) *cobra
 func OrchestratorAdd(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "add ADDRESS", Short: "Add an orchestrator",
-		Long: `Adds the orchestrator that runs at a gRPC address. Start it first, with an empty data directory and
-the setting join_existing: true. It votes once it has caught up, and the command waits for that.
+		Long: `Adds the orchestrator that is running at a gRPC address. Start the orchestrator first, with an empty
+data directory and the setting join_existing: true. It becomes a voter once it has caught up, and
+the command waits for that.
 
 To go from one orchestrator to three, add two. An even number tolerates no more failures than the
 odd number below it.`,

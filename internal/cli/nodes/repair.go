@@ -23,10 +23,13 @@ func RepairStatus(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 	cmd := &cobra.Command{
 		Use:   "status [NODE]",
 		Short: "Show the progress of repair",
-		Long: `Shows the progress of repair on all nodes, or on the given one. In a round a node compares each
-vnode that it leads once. The figures count since the node's process started: SENT and RECEIVED the
-records that replicas were missing, READ the bytes that were read to compare, and ROT how often
-damaged data was found on its disk. Vnodes whose hints were lost are DIRTY, and are compared first.`,
+		Long: `Shows the progress of repair on all nodes, or on the given node. In one round, a node compares each
+vnode that it is responsible for with the other replicas.
+
+The figures count from the start of the node's process. SENT and RECEIVED are the records that
+replicas were missing. READ is the number of bytes that were read for the comparison. ROT is how
+often damaged data (bit rot) was found on the node's disk. DIRTY counts the vnodes whose hints were
+lost, which are compared first.`,
 		Example: `  kvctl repair status
   kvctl repair status node2 --vnodes
   kvctl repair status -o json`,
@@ -60,10 +63,10 @@ func RepairStart(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 	var scrub bool
 	cmd := &cobra.Command{
 		Use:   "start [NODE]",
-		Short: "End a pause, and start a round now",
-		Long: `Ends a pause of repair, and starts a round now that does not pause between vnodes, on all nodes or
-on the given one. With --scrub the nodes also read all data on their disks to find bit rot, which
-they otherwise do once a week.`,
+		Short: "Resume repair, and start a round now",
+		Long: `Resumes repair if it is paused, and starts a round at once, without the usual pauses between vnodes.
+The command applies to all nodes, or to the given node. With --scrub, the nodes also read all data
+on their disks to find bit rot, which they otherwise do once a week.`,
 		Example: "  kvctl repair start\n  kvctl repair start node2 --scrub",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			done := "begins a round"
@@ -83,9 +86,9 @@ they otherwise do once a week.`,
 func RepairPause(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use:   "pause [NODE]",
-		Short: "Stop comparing replicas until kvctl repair start",
-		Long: `Stops comparing replicas, on all nodes or on the given one, until kvctl repair start or until the
-node's process starts again. Deleted records stay on disk meanwhile.`,
+		Short: "Pause repair until kvctl repair start",
+		Long: `Pauses repair on all nodes, or on the given node, until kvctl repair start or until the node's
+process restarts. Deleted records stay on disk during the pause.`,
 		Example: "  kvctl repair pause node2",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return steerRepair(cmd.Context(), term, cluster, args, "pauses", func(ctx context.Context, c adminv1.RepairServiceClient) error {

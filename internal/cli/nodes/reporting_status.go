@@ -31,9 +31,9 @@ func ReportingStatus(term *terminal.Terminal, cluster *connect.Connection) *cobr
   in sync    has all acknowledged writes
   evicting   was told to stop answering; writes stop waiting for it when its lease ends
 
-BEHIND is the age of the newest moment up to which all copies of the node have every acknowledged
-write. LEASE is how long the node may answer from copies in sync without contact to the
-orchestrators. The recent changes are listed below.`,
+BEHIND is the replication lag: all copies on the node have every write that was acknowledged longer
+ago than that. LEASE is how long the node may answer from copies that are in sync without contact to
+the orchestrators. The recent changes are listed below.`,
 		Example: `  kvctl reporting status
   kvctl reporting status -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return showCopies(cmd.Context(), term, cluster) },

@@ -33,14 +33,14 @@ func Del(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Long: `Deletes keys. Deleting a key that does not exist succeeds as well. Several keys are deleted
 independently: if one of them fails, the others are still deleted.
 
---prefix deletes all records whose keys begin with it, and --all every record of the namespace. The
-command first counts the records and asks; --yes skips both, and is required without a terminal.
-Records that are written during the deletion may be deleted or remain. After an error or Ctrl-C, the
-same command deletes the rest.
+--prefix deletes all records whose keys begin with the prefix, and --all deletes every record of the
+namespace. The command first counts the records and asks for confirmation. --yes skips both steps,
+and is required without a terminal. Records that are written during the deletion may or may not be
+deleted. After an error or Ctrl-C, run the same command again to delete the rest.
 
-To delete a namespace with its settings, use kvctl namespace drop. If the arguments can also mean
-something else than keys, as in kvctl delete namespace orders, the command asks; without a terminal
-it refuses them if there is such a namespace. After -- they are always keys.`,
+To delete a namespace with its settings, use kvctl namespace drop. If the arguments might not be
+meant as keys, as in kvctl delete namespace orders, the command asks first. Without a terminal, it
+refuses these arguments if such a namespace exists. Arguments after -- are always keys.`,
 		Example: `  kvctl del greeting
   kvctl del greeting -w all --trace
   kvctl del user/1 user/2 user/3
@@ -86,7 +86,7 @@ it refuses them if there is such a namespace. After -- they are always keys.`,
 	f.AddCondition(cmd)
 	cmd.Flags().StringVar(&f.prefix, "prefix", "", "delete all records whose keys begin with this")
 	cmd.Flags().BoolVar(&f.all, "all", false, "delete every record of the namespace")
-	cmd.Flags().BoolVar(&f.yes, "yes", false, "with --prefix or --all: neither count nor ask first")
+	cmd.Flags().BoolVar(&f.yes, "yes", false, "with --prefix or --all: do not count the records or ask for confirmation")
 	return cmd
 }
 

@@ -28,14 +28,14 @@ func Get(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Use:   "get KEY...",
 		Short: "Read the value of a key, or of several",
 		Long: `Reads the value of a key and writes it to stdout unchanged. On a terminal, control characters are
-escaped, and a newline follows. With --trace, the timeline goes to stderr. The exit code is 3 if the
-key has no value.
+escaped, and a newline follows. The exit code is 3 if the key has no value. With --trace, the
+timeline of the request goes to stderr.
 
-With several keys, each record has a line with its key, a tab and its value, as in kvctl scan.
-Of a single key with a collection of Redis, each member has a line.
+With several keys, each record is printed on one line: its key, a tab and its value, as in kvctl
+scan. If a single key holds a Redis collection, each member is printed on one line.
 
-With --replica, a node's own copy is read, without quorum or repair: this shows what the replica
-really has. A node is named by its name, or by its incarnation as #17.`,
+--replica reads one node's own copy, without a quorum and without read repair. This shows what the
+replica really stores. Identify the node by its name, or by its incarnation, such as #17.`,
 		Example: `  kvctl get greeting
   kvctl get photo > photo.jpg
   kvctl get user/ann user/bob

@@ -18,12 +18,12 @@ func Incr(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	f := &terminal.RecordFlags{}
 	return f.AddChange(&cobra.Command{
 		Use:   "incr KEY [NUMBER]",
-		Short: "Add to a number, and print the result",
+		Short: "Increment a counter, and print the result",
 		Long: `Adds NUMBER, or 1, to the value of a key and prints the result. The value must be a whole number of
 at most 64 bits; a key without a value counts as 0. To subtract, put a negative number after --.
 
-No increment is lost or made twice, whatever fails. This needs a namespace with --redis or
---conditional.`,
+No increment is lost or applied twice, even if nodes or connections fail. The namespace must be of
+the kind redis or conditional (see kvctl namespace).`,
 		Example: `  kvctl incr visits -n counters
   kvctl incr stock/17 -n shop -- -3
   kvctl incr requests/alice -n limits --ttl 1m`,
@@ -68,9 +68,10 @@ func Append(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command
 	f := &terminal.RecordFlags{}
 	return f.AddChange(&cobra.Command{
 		Use:   "append KEY TEXT",
-		Short: "Add text to the end of a value, and print its length",
-		Long: `Adds TEXT to the end of the value of a key and prints how many bytes the value has then. A key
-without a value gets TEXT as its value. This needs a namespace with --redis or --conditional.`,
+		Short: "Append a string to a value, and print the new length",
+		Long: `Appends TEXT to the value of a key, and prints the new length of the value in bytes. A key without a
+value gets TEXT as its value. The namespace must be of the kind redis or conditional (see kvctl
+namespace).`,
 		Example: `  kvctl append log/17 'shipped;' -n orders`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return printNumber(cmd.Context(), term, cluster, f, func(ctx context.Context, c *client.Client) (client.Number, error) {

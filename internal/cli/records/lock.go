@@ -26,20 +26,20 @@ func Lock(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "lock KEY -- COMMAND...",
 		Short: "Run a command while holding a lock",
-		Long: `Waits until nobody else holds the lock KEY, and runs a command while it holds it. The exit code is
-that of the command. The lock is renewed until the command and all processes that it has started
-have ended. kvctl passes SIGINT, SIGTERM and SIGHUP on to all of them.
+		Long: `Waits until nobody else holds the lock KEY, takes the lock, and runs a command. The exit code is
+that of the command. kvctl renews the lock until the command and all its child processes have ended,
+and forwards SIGINT, SIGTERM and SIGHUP to all of them. The namespace must be of the kind redis or
+conditional (see kvctl namespace set).
+
+The command gets a fencing token in the environment variable KVASIR_LOCK_TOKEN: a number that is
+greater for each later holder of the lock. Send the token with each request to the resource that the
+lock protects, and make that resource refuse lower tokens.
 
 If kvctl is killed or the lock is lost, the processes get SIGTERM. They get SIGKILL 10 s later, or
 just before the lock expires if that is earlier. If the lock cannot be renewed, they get SIGTERM
-shortly before it expires (2.5 s with the default --ttl). After the loss of the lock, the exit code
-is 5, even if the loss shows only when the command has ended. If kvctl dies, the lock ends by itself
-after --ttl.
-
-The environment of the command has KVASIR_LOCK_TOKEN: a number that is greater for each later
-holder. Pass it on with what the lock protects, and refuse lower numbers there.
-
-Locks need a namespace with --redis or --conditional: see kvctl namespace set.`,
+shortly before it expires (2.5 s with the default --ttl). If the lock was lost, the exit code is 5,
+even if kvctl notices the loss only after the command has ended. If kvctl crashes, the lock expires
+after --ttl.`,
 		Example: `  kvctl lock report -n locks -- ./make-report.sh
   kvctl lock report -n locks --wait 10s -- sh -c 'echo I have number $KVASIR_LOCK_TOKEN'`,
 		Args: func(cmd *cobra.Command, args []string) error {

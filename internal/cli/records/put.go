@@ -26,17 +26,18 @@ func Put(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Use:     "put KEY [VALUE]",
 		Aliases: []string{"set"},
 		Short:   "Store a value under a key",
-		Long: `Stores a value under a key. VALUE is the text to store; - stands for the content of stdin, and @FILE
-for the content of a file, which must exist. Without VALUE, stdin is read as well, unless it is a
-terminal. To store a text that begins with @, or unknown texts in a script, use --value, or put the
-text after --: there, - and @ have no special meaning.
+		Long: `Stores a value under a key. VALUE is the string to store. - stands for the content of stdin, and
+@FILE for the content of a file, which must exist. Without VALUE, the command also reads stdin,
+unless stdin is a terminal. To store a string that begins with @, or arbitrary strings from a
+script, use --value, or put the string after --. There, - and @ have no special meaning.
 
-A key has 1 B to 4 KiB, a value from 0 B up to the limit of the cluster (see kvctl config show). The
-output shows the version that was written, and how many of the key's N replicas had it when the
-answer came. The other replicas receive it in the background.
+A key has 1 B to 4 KiB. A value has from 0 B up to the limit of the cluster (see kvctl config show).
+The output shows the version that was written, and how many of the key's N replicas had the write
+when it was acknowledged. The other replicas receive it in the background.
 
-With --if-absent, --if-present or --if-version, nothing is written unless the condition is met, and
-the exit code is 5. This needs a namespace with --redis or --conditional.`,
+With --if-absent, --if-present or --if-version, the write is conditional. If the condition is not
+met, nothing is written, and the exit code is 5. Conditions need a namespace of the kind redis or
+conditional (see kvctl namespace).`,
 		Example: `  kvctl put greeting hello
   kvctl put photo @photo.jpg -w all
   pg_dump shop | gzip | kvctl put backup -

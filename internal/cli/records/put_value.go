@@ -45,17 +45,17 @@ func (f *valueFlags) value(term *terminal.Terminal, cmd *cobra.Command, args []s
 	switch {
 	case dash == 0 || dash == 1: // it comes after --
 	case text == "-" && stdinIsBegun(term):
-		term.Warn("the text - is stored, because stdin is a file that was read in part, as in a loop over its lines; " +
+		term.Warn("the string - is stored, because stdin is a file that was read in part, as in a loop over its lines; " +
 			"--value - stores it without this message")
 	case text == "-" && !term.StdinIsTerminal:
 		return pipedValue(cmd.Context(), term, "stdin is empty, and VALUE - stands for its content: "+
-			"to store an empty value use '', and to store the text - use --value -")
+			"to store an empty value use '', and to store the string - use --value -")
 	case text == "-":
-		term.Warn("the text - is stored, because stdin is a terminal; --value - stores it without this message")
+		term.Warn("the string - is stored, because stdin is a terminal; --value - stores it without this message")
 	case isPath && path != "":
 		info, err := os.Stat(path)
 		if err != nil || info.IsDir() {
-			return nil, terminal.Usagef("cannot find the file %s: correct its name after @, or store the text itself with --value %s",
+			return nil, terminal.Usagef("cannot find the file %s: correct its name after @, or store the string itself with --value %s",
 				parse.Quote(path), parse.ShellWord(text))
 		}
 		return readValue(path, "VALUE")

@@ -18,16 +18,16 @@ func Scan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "scan [PREFIX]",
 		Short: "List records in key order",
-		Long: `Lists records in key order, each on a line with its key, a tab and its value. Text that is not
-printable is written as a quoted string, and long values are cut on a terminal. With PREFIX, only
-keys that begin with it are listed; a * in PREFIX has no special meaning.
+		Long: `Lists records in key order, one on each line: the key, a tab and the value. Keys and values that are
+not printable are written as quoted strings, and long values are truncated on a terminal. With
+PREFIX, only keys that begin with PREFIX are listed. A * in PREFIX is not a wildcard.
 
-A scan of a conditional namespace reads a snapshot: one state, with whole transactions. In a plain
-namespace, each key is read with a quorum at some time during the scan.
+In a namespace of the kind redis or conditional, a scan reads a consistent snapshot, with whole
+transactions. In a plain namespace, each key is read with a quorum at some time during the scan.
 --timeout applies to each page, not to the whole scan. To copy records elsewhere, use kvctl export.
 
-A scan within one partition (kvctl namespace set --partition) asks one vnode, and can run in
-reverse.`,
+A scan within one partition (see kvctl namespace set --partition) asks only the replicas of that
+partition, and can run in reverse.`,
 		Example: `  kvctl scan
   kvctl scan user/ --limit 20
   kvctl scan --start m --end n --keys-only

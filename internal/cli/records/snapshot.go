@@ -11,11 +11,15 @@ import (
 )
 
 // SnapshotHelp is the help of kvctl snapshot.
-const SnapshotHelp = `A snapshot is one state of a conditional namespace, with whole transactions and every write that was
-acknowledged before. Scans, exports and reports each take their own. To have several reads agree,
-take one, and pass its timestamp as --snapshot to get, scan, export and report.
+const SnapshotHelp = `A snapshot is a consistent view of a namespace at one point in time. It contains whole transactions,
+and every write that was acknowledged before it was taken. The namespace must be of the kind redis
+or conditional.
 
-A snapshot ends when its nodes restart, or need the disk space. A lasting copy is a backup.`
+Each scan, export and report takes its own snapshot. To make several reads see the same state, take
+a snapshot, and pass its timestamp as --snapshot to get, scan, export and report.
+
+A snapshot is lost when its nodes restart, or need the disk space. For a lasting copy, make a
+backup.`
 
 // TakeSnapshot is kvctl snapshot take.
 func TakeSnapshot(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -24,9 +28,9 @@ func TakeSnapshot(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 	cmd := &cobra.Command{
 		Use:   "take",
 		Short: "Take a snapshot, and print its timestamp",
-		Long: `Takes a snapshot of a conditional namespace, and prints its timestamp. The nodes keep it for --keep,
-and for at least a minute after each read. With --snapshot, this command keeps an existing one for
-longer.`,
+		Long: `Takes a snapshot of a namespace of the kind redis or conditional, and prints its timestamp. The
+nodes keep the snapshot for the time of --keep, and for at least a minute after each read. With
+--snapshot, the command extends the life of an existing snapshot instead.`,
 		Example: `  kvctl snapshot take -n bank --keep 1h
   kvctl export -n bank --snapshot 1767225600000.1025`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -30,10 +30,10 @@ func Transaction(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 	f := &terminal.RecordFlags{}
 	cmd := &cobra.Command{
 		Use:   "transaction [FILE]",
-		Short: "Change several keys at one moment, or none",
-		Long: `Reads operations from FILE or from stdin, one on each line, and applies all of them at one
-moment, or none. It prints a result for each. This needs a namespace with --redis or
---conditional.
+		Short: "Change several keys atomically",
+		Long: `Reads operations from FILE or from stdin, one on each line, and applies them atomically: all or
+none. The command prints a result for each operation. The namespace must be of the kind redis or
+conditional (see kvctl namespace).
 
   put KEY VALUE [--ttl TIME]
   delete KEY
@@ -42,11 +42,11 @@ moment, or none. It prints a result for each. This needs a namespace with --redi
   check KEY
 
 Each operation can have one of the conditions --if-absent, --if-present and --if-version VERSION,
-and a check must. All conditions are judged before anything is written. If one is not met, the exit
-code is 5.
+and a check must have one. All conditions are evaluated before anything is written. If one is not
+met, nothing is written, and the exit code is 5.
 
-Words are quoted as in a shell, and # begins a comment. There may be 100 keys. Each is named once,
-except that a check may precede a write.`,
+Words are quoted as in a shell, and # begins a comment. A transaction can have up to 100 keys. Each
+key may appear only once, except that a check of a key may precede its write.`,
 		Example: `  kvctl transaction order.txt -n shop --trace
   printf 'incr account/zoe -30\nincr account/bob 30\n' | kvctl transaction -n bank`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -176,7 +176,7 @@ func keepBackslashes(line string) string {
 // parseOperation returns no verb for a line without words.
 func parseOperation(line []byte) (l operationLine, _ error) {
 	if !bytes.Equal(bytes.ToValidUTF8(line, nil), line) { // the bytes would be replaced
-		return l, errors.New("it is no text in UTF-8")
+		return l, errors.New("it is not valid UTF-8")
 	}
 	words, err := shlex.Split(keepBackslashes(string(line)))
 	if err != nil {

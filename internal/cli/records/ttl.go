@@ -19,11 +19,12 @@ func TTL(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ttl KEY [TTL]",
 		Short: "Show or change when a value expires",
-		Long: `Shows how long it takes until the value of a key expires, or "never".
+		Long: `Shows the remaining time to live (TTL) of a key's value, or "never" if the value does not expire.
+The exit code is 3 if the key has no value.
 
-With TTL, the value expires that much later than now, or never. The value is not sent again, and a
-newer value is never replaced: if another client puts a value at the same time, that value keeps the
-TTL it was put with. The exit code is 3 if the key has no value.`,
+With TTL, the command sets the value to expire that long from now, or never. The value is not sent
+again, and a newer value is never replaced: if another client puts a value at the same time, that
+value keeps its own TTL.`,
 		Example: `  kvctl ttl session
   kvctl ttl session 30m
   kvctl ttl session never`,

@@ -38,27 +38,28 @@ func Recover(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use:   "recover",
-		Short: "Recreate lost orchestrators, or give up lost replicas",
-		Long: `Recreates the orchestrators when a majority of them is lost for good, with their disks. Until then
-the nodes serve reads and writes as before.
+		Short: "Recover from the loss of most orchestrators, or of too many replicas",
+		Long: `Recreates the orchestrators when a majority of them is permanently lost, with their disks. The nodes
+keep serving reads and writes in the meantime.
 
-The command asks all nodes for the topology that they have. It refuses to continue if a majority of
-the orchestrators answers, or if a node is missing that may know a later change. Then it seals the
-nodes: they accept nothing more from the lost orchestrators, should these come back. It writes a
-recovery file with the newest topology, as the first one of a new generation. Start the new
-orchestrators with that file, each with an empty data_dir:
+The command asks all nodes for their topology, which says which nodes hold which keys. It refuses to
+continue if a majority of the orchestrators answers, or if a node is missing that may know a later
+topology. Then it seals the nodes, so that they ignore the lost orchestrators if those come back.
+Finally it writes a recovery file with the newest topology, which begins a new generation of the
+cluster. Start the new orchestrators with that file, each with an empty data_dir:
 
   kvorch --config FILE --recover RECOVERY-FILE
   kvctl dev start orch1 --recover RECOVERY-FILE     (for a development cluster)
 
-The nodes look for them at the addresses of the old ones, and at --orchestrators. Use the file for
-one set of orchestrators only. If the command is interrupted, run it again with the same flags to
-continue.
+The nodes look for the new orchestrators at the addresses of the old ones, and at --orchestrators.
+Use the file for only one set of orchestrators. If the command is interrupted, run it again with the
+same flags to continue.
 
-With --accept-loss the cluster gives up nodes that are down, and their disks, if too few replicas of
-a vnode are left to rebuild it. The vnodes are then refilled from the remaining replicas.
-Acknowledged writes may be lost; kvctl events --subject loss lists what may lack some. This works
-with running orchestrators, and together with the recovery of lost ones.`,
+--accept-loss is for vnodes (ranges of the ring) that have too few replicas left to be rebuilt. The
+cluster gives up the nodes that are down, with their disks, and refills the vnodes from the
+remaining replicas. Acknowledged writes may be lost: kvctl events --subject loss lists what may be
+affected. --accept-loss works while the orchestrators are running, and also together with the
+recovery of lost orchestrators.`,
 		Example: `  kvctl recover --dry-run
   kvctl recover
   kvctl recover --without node3 --file recovery.json --yes
@@ -68,13 +69,13 @@ with running orchestrators, and together with the recovery of lost ones.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return recoverCluster(cmd.Context(), term, cluster, f) },
 	}
 	l := cmd.Flags()
-	l.StringSliceVar(&f.Without, "without", nil, "nodes that are gone for good, or may be left behind: the recovery does not wait for them")
+	l.StringSliceVar(&f.Without, "without", nil, "nodes that are permanently lost, or may be left behind: the recovery does not wait for them")
 	l.StringSliceVar(&f.Orchestrators, "orchestrators", nil,
 		"host:port of the new orchestrators, if they are not at the addresses of the old ones")
-	l.BoolVar(&f.AcceptLoss, "accept-loss", false, "give up nodes that are down and without which vnodes cannot be rebuilt")
+	l.BoolVar(&f.AcceptLoss, "accept-loss", false, "give up nodes that are down if vnodes cannot be rebuilt without them; acknowledged writes may be lost")
 	l.UintSliceVar(&f.vnodes, "vnode", nil, "with --accept-loss: only for these vnodes (default: all that cannot be rebuilt)")
 	l.BoolVar(&f.TakeOver, "take-over", false,
-		"start over in place of a recovery that was started before, whose file can then no longer be used")
+		"start over, and abandon an earlier recovery, whose file can then no longer be used")
 	l.StringVar(&f.file, "file", "", "recovery file to write (default: kvasir-recovery-gN.json in this directory, for generation N)")
 	l.BoolVar(&f.dryRun, "dry-run", false, "only show what was found and what would be done")
 	return term.AddYes(cmd)

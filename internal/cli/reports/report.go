@@ -20,27 +20,30 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-const ReportHelp = `Reports read the records of a namespace on the reporting nodes, so they do not slow down reads and
-writes. A report is exact: it includes every write that was acknowledged before it began. That of a
-conditional namespace reads a snapshot, with whole transactions (see kvctl snapshot).
+const ReportHelp = `Reports read from reporting nodes, which keep extra copies of a namespace (analytics replicas). So
+reports do not slow down other reads and writes. A report is exact: it includes every write that was
+acknowledged before it began. In a namespace of the kind redis or conditional, a report reads a
+consistent snapshot, with whole transactions (see kvctl snapshot).
 
 The namespace needs copies for reports (kvctl namespace set NAME --reporting degrade), and the
-cluster a reporting node (kvnode --role reporting). Copies that are not in sync refuse to answer,
-unless --max-staleness allows them to miss newer writes; see kvctl reporting status.
+cluster needs a reporting node (kvnode --role reporting). Copies that are not in sync refuse to
+answer, unless --max-staleness allows them to miss newer writes; see kvctl reporting status.
 
 A report includes the records that meet every condition, each given with its own --where:
-  'balance >= 100'       == != < <= > >= compare numbers, also those that are stored as text
-  'day >= "2026"'        a literal in quotes is compared as text
+
+  'balance >= 100'       == != < <= > >= compare numbers, also those that are stored as strings
+  'day >= "2026"'        a literal in quotes is compared as a string
   'name ~ ann'           ~ contains, ^= begins with
   'exists(address.city)' or missing(...)
   'country in (NO, SE)'  or not in (...)
   'total > 100 and not (paid == true or country == NO)'
+
 A field is @key, @value, @size (bytes), @written, @expires (times), or a path into values that are
 JSON: balance, address.city, tags.0. Literals with spaces need quotes. hour(FIELD), day(FIELD),
 month(FIELD) and year(FIELD) are fields, too: the period of a time, in the zone of --time-zone.
 
-A report waits while copies are coming into sync. --timeout bounds how long it waits without any
-progress, and how long a node may send nothing. It does not bound the whole report.`
+A report waits while copies are coming into sync. --timeout limits how long it waits without any
+progress, and how long a node may send nothing. It does not limit the duration of the whole report.`
 
 // ReportFlags are the flags of all reports.
 type ReportFlags struct {
@@ -67,7 +70,7 @@ func (f *ReportFlags) AddWhere(cmd *cobra.Command) {
 
 func (f *ReportFlags) AddStaleness(cmd *cobra.Command) {
 	cmd.Flags().Var(terminal.DurationFlag(&f.staleness, 0, 0), "max-staleness",
-		"let copies that are not in sync answer if they miss only newer writes than this: 10s, 5m (default: none)")
+		"let copies that are not in sync answer if they are at most this far behind: 10s, 5m (default: none)")
 }
 
 // Report returns the report that the flags ask for.
@@ -175,11 +178,12 @@ func ReportAggregate(term *terminal.Terminal, cluster *connect.Connection) *cobr
 	cmd := &cobra.Command{
 		Use:   "aggregate",
 		Short: "Count and sum records, and find minima, maxima and averages, by group",
-		Long: `Measures records: count, count(FIELD), sum(FIELD), min(FIELD), max(FIELD) or avg(FIELD), each with
-its own --measure. With --by, records that have the same values in the given fields form a group,
-and each group is measured. Sums are exact, for whole and decimal numbers. Values that are not
-numbers are left out of sums and averages, and their number is reported on stderr. For fields and
-conditions see kvctl report --help.`,
+		Long: `Computes aggregates of records: count, count(FIELD), sum(FIELD), min(FIELD), max(FIELD) or
+avg(FIELD), each given with its own --measure. --by works like GROUP BY in SQL: records with the
+same values in the given fields form a group, and the aggregates are computed for each group.
+
+Sums are exact, for whole and decimal numbers. Values that are not numbers are left out of sums and
+averages, and their count is reported on stderr. For fields and conditions, see kvctl report --help.`,
 		Example: `  kvctl report aggregate -n bank --measure 'sum(balance)'
   kvctl report aggregate -n orders --by country --by year --measure count --measure 'avg(total)'
   kvctl report aggregate -n orders --by 'day(created)' --time-zone Europe/Berlin`,
@@ -214,7 +218,7 @@ conditions see kvctl report --help.`,
 	}
 	f.add(cmd)
 	cmd.Flags().StringArrayVar(&by, "by", nil, "field whose values form the groups; may be repeated")
-	cmd.Flags().StringArrayVar(&measures, "measure", nil, "what to measure in each group; may be repeated (required)")
+	cmd.Flags().StringArrayVar(&measures, "measure", nil, "aggregate to compute for each group; may be repeated (required)")
 	return cmd
 }
 

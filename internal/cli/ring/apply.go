@@ -69,9 +69,9 @@ func (d *planDoc) writeNext(w io.Writer, file string) {
 	case missing != "":
 		fmt.Fprintf(w, "start %s first (kvctl dev add, or kvnode with the cluster's orchestrators), then plan again\n", missing)
 	case file != "":
-		fmt.Fprintf(w, "make it with: kvctl ring apply %s --wait\n", file)
+		fmt.Fprintf(w, "apply the plan with: kvctl ring apply %s --wait\n", file)
 	default:
-		fmt.Fprintln(w, "nothing was changed: kvctl ring apply with the same flags makes it so")
+		fmt.Fprintln(w, "nothing was changed: to apply the plan, run kvctl ring apply with the same flags")
 	}
 }
 
@@ -119,13 +119,15 @@ func Apply(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command 
 	var wait bool
 	cmd := &cobra.Command{
 		Use:   "apply [PLAN]",
-		Short: "Move slots as planned, while the cluster serves",
-		Long: `Moves slots as planned in a file that kvctl ring plan wrote (- is stdin). Without a file it takes
-the flags of kvctl ring plan, and shows the plan first. Reads and writes continue meanwhile, and any
-orchestrator can continue the moves. A plan is valid for the epoch in which it was made: if the ring
-or a namespace has changed since, it is refused (exit code 5).
+		Short: "Move data between nodes as planned, without downtime",
+		Long: `Moves data between nodes as planned in a file that kvctl ring plan wrote (- is stdin). Without a
+file, the command takes the flags of kvctl ring plan, and shows the plan first. Reads and writes
+continue during the moves, and any orchestrator can continue the moves.
 
-One operation runs at a time: see kvctl operation.`,
+A plan is valid only for the epoch (the version of the topology) in which it was made. If the ring
+or a namespace has changed since then, the plan is refused with exit code 5.
+
+Only one operation runs at a time: see kvctl operation.`,
 		Example: `  kvctl ring apply plan.json --wait
   kvctl ring apply --add 1
   kvctl ring apply --remove node1 --yes -o json`,
@@ -229,11 +231,13 @@ func NodeDecommission(term *terminal.Terminal, cluster *connect.Connection) *cob
 	r := planRequest{kind: "decommission", leave: true}
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "decommission NODE", Short: "Move a node's slots to the others, and let it leave",
-		Long: `Moves all slots of a node to the others, evenly, and then removes the node from the cluster. If the
-node is dead, its replicas are rebuilt from the others. Its data directory can join again only
-after you have emptied it. A reporting node leaves once other reporting nodes have its copies in
-sync; with the last reporting node, the copies are gone.`,
+		Use: "decommission NODE", Short: "Move a node's data to the other nodes, and remove the node",
+		Long: `Moves all data of a node evenly to the other nodes, and then removes the node from the cluster. If
+the node is dead, its replicas are rebuilt from the other replicas. The node can join again only
+with an empty data directory.
+
+A reporting node leaves once other reporting nodes have its copies in sync. If you remove the last
+reporting node, the copies are deleted.`,
 		Example: "  kvctl node decommission node3 --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.remove = args
@@ -248,8 +252,9 @@ func NodeReplace(term *terminal.Terminal, cluster *connect.Connection) *cobra.Co
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "replace OLD [NEW]", Short: "Replace a node by a spare",
-		Long: `Gives all slots of a node to a spare, and then removes the node from the cluster. Name the two as
-OLD NEW or as OLD=NEW. If the old node is dead, its replicas are rebuilt from the others.`,
+		Long: `Moves all data of a node to a spare, which is a node that holds no data yet, and then removes the
+old node from the cluster. Name the two nodes as OLD NEW or as OLD=NEW. If the old node is dead, its
+replicas are rebuilt from the other replicas.`,
 		Example: "  kvctl dev add\n  kvctl node replace node2 node4 --wait\n  kvctl node replace node2=node4",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			pair := strings.Join(args, "=")

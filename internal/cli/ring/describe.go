@@ -19,9 +19,10 @@ import (
 
 func Show(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
-		Use:     "show",
-		Short:   "List the vnodes with their slots",
-		Long:    "Lists the vnodes with their slots, in order. A namespace with N replicas uses the first N slots.",
+		Use:   "show",
+		Short: "List the vnodes with their slots",
+		Long: `Lists the vnodes (ranges of the ring) in order, with their slots. Each slot names a node. A
+namespace with N replicas stores its keys on the nodes of the first N slots.`,
 		Example: "  kvctl ring show\n  kvctl ring show -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			t, err := cluster.FormedTopology(cmd.Context())
@@ -77,8 +78,8 @@ func Describe(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comma
 	cmd := &cobra.Command{
 		Use:   "describe KEY",
 		Short: "Show which nodes hold a key",
-		Long: `Shows the token and the vnode of a key, and the nodes that hold its replicas, with their health. The
-key does not need to exist.`,
+		Long: `Shows a key's token (its hash) and vnode (its range of the ring), and the nodes that hold its
+replicas, with their health. The key does not need to exist.`,
 		Example: "  kvctl ring describe greeting\n  kvctl ring describe greeting -n orders -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, err := connect.Fetch(cmd.Context(), cluster)

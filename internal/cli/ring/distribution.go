@@ -22,15 +22,15 @@ func Distribution(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 	return &cobra.Command{
 		Use:   "distribution",
 		Short: "Show how evenly vnodes and data are distributed over nodes",
-		Long: `Shows the number of slots of each data node, about how many records and bytes it holds as their
-replica (including deleted records), and how many operations it coordinates per second. The nodes
-report these figures themselves. A vnode that repair has not read yet counts with its compressed
-size on disk.
+		Long: `Shows for each data node its number of slots, about how many records and bytes it stores (including
+deleted records), and how many operations it coordinates per second. The nodes report these figures
+themselves. A vnode that repair has not read yet counts with its compressed size on disk.
 
-max/mean compares the fullest node to the mean of all nodes with slots: 1.00 is perfectly even.
+max/mean compares the fullest node with the mean of all nodes that have slots: 1.00 is perfectly
+even.
 
-The last lines count the pairs of nodes that share a vnode, of those that the zones allow. With N=3,
-such a pair takes the quorum of some keys away if both fail.`,
+The last lines count the pairs of nodes that share a vnode, out of all pairs that the zones allow.
+With N=3, some keys lose their quorum if both nodes of such a pair fail.`,
 		Example: "  kvctl ring distribution\n  kvctl ring distribution -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			t, err := cluster.FormedTopology(cmd.Context())

@@ -21,7 +21,7 @@ import (
 // This file lowers automatic Ns, so that a cluster can shrink to fewer than three nodes.
 
 func (r *planRequest) addFewerReplicasFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&r.fewerReplicas, "fewer-replicas", false, "if fewer than three nodes are left, first lower each N that nobody has chosen")
+	cmd.Flags().BoolVar(&r.fewerReplicas, "fewer-replicas", false, "if fewer than three nodes would be left, first lower N of the namespaces whose N is automatic")
 }
 
 // widerThan returns the namespaces that need more than a number of nodes.

@@ -22,11 +22,14 @@ func GCExplain(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comm
 	var vnode uint32
 	cmd := &cobra.Command{
 		Use:   "explain [KEY]",
-		Short: "Say what keeps a deleted record on disk",
-		Long: `Says what keeps the deleted or expired record of a key on disk, or all such records of a vnode: a
-replica that is down, that has not promised yet to refuse older writes, or that has not been found
-equal; hints that have not been delivered; a move of the vnode; or a deletion less than about a
-minute ago.`,
+		Short: "Explain why a deleted record is still on disk",
+		Long: `Explains why the deleted or expired record of a key is still on disk, or all such records of a
+vnode. The possible reasons are:
+
+  - a replica is down, has not yet promised to refuse older writes, or is not known to be equal
+  - hints have not been delivered
+  - the vnode is moving
+  - the record was deleted less than about a minute ago`,
 		Example: `  kvctl gc explain greeting
   kvctl gc explain --vnode 17 -n orders -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -24,14 +24,14 @@ func NodeDrain(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comm
 	var wait, undo bool
 	cmd := &cobra.Command{
 		Use: "drain NODE", Short: "Move the data of a node to the other nodes",
-		Long: `Moves all slots of a node to the other nodes, evenly. The node stays in the cluster as a spare: it
-coordinates requests and holds no data, until it is given slots again.
+		Long: `Moves all data of a node evenly to the other nodes. The node stays in the cluster as a spare: it
+coordinates requests, but holds no data until you give it some again.
 
-A reporting node gives its copies to the other reporting nodes, and keeps each copy until another
-one is in sync. If there is no other reporting node, the copies are deleted, and reports are
+A reporting node hands its copies over to the other reporting nodes, and keeps each copy until
+another one is in sync. If there is no other reporting node, the copies are deleted, and reports are
 refused.
 
-A drained node is given no data by itself. --undo ends that.`,
+The orchestrators never give data to a drained node automatically. --undo allows that again.`,
 		Example: `  kvctl node drain node3 --wait
   kvctl node drain report1 --wait
   kvctl node drain report1 --undo`,
@@ -58,7 +58,7 @@ A drained node is given no data by itself. --undo ends that.`,
 	}
 	r.addFewerReplicasFlag(cmd)
 	addApplyFlags(term, cmd, &wait)
-	cmd.Flags().BoolVar(&undo, "undo", false, "allow that a drained node is given slots or copies again")
+	cmd.Flags().BoolVar(&undo, "undo", false, "allow a drained node to get data or copies again")
 	return cmd
 }
 

@@ -19,8 +19,8 @@ import (
 func OperationLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the operations",
-		Long: `Lists the operation in progress, and the last ones that ended. Backups and restores under way come
-last, also those that kvctl carries out on other machines.`,
+		Long: `Lists the operation in progress, and the most recent ones that ended. Running backups and restores
+are listed last, including those that kvctl runs on other machines.`,
 		Example: "  kvctl operation ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			all, err := operation.List(cmd.Context(), cluster, 0)
@@ -73,8 +73,8 @@ what it waits for.`,
 
 func OperationPause(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return steerCommand(term, cluster, clusterstate.Paused, &cobra.Command{
-		Use: "pause ID", Short: "Start no further moves",
-		Long: "Pauses an operation: it starts no further moves, and completes those in progress. A backup or\nrestore waits.",
+		Use: "pause ID", Short: "Pause an operation",
+		Long: "Pauses an operation: it completes the moves in progress, and starts no further moves. A paused\nbackup or restore waits.",
 	})
 }
 
@@ -86,10 +86,10 @@ func OperationResume(term *terminal.Terminal, cluster *connect.Connection) *cobr
 
 func OperationAbort(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	return steerCommand(term, cluster, clusterstate.Aborting, &cobra.Command{
-		Use: "abort ID", Short: "End an operation, and undo the moves in progress",
-		Long: `Ends an operation. Moves in progress are undone without loss of data, and completed moves stay. The
-ring may be uneven afterwards: kvctl ring plan shows the moves that would correct this. A backup or
-restore continues when the command that began it is run again.`,
+		Use: "abort ID", Short: "Abort an operation, and undo the moves in progress",
+		Long: `Aborts an operation. Moves in progress are undone without loss of data, and completed moves stay.
+The data may be spread unevenly afterwards: kvctl ring plan shows the moves that would correct this.
+To continue an aborted backup or restore, run its command again.`,
 	})
 }
 

@@ -45,35 +45,40 @@ func Plan(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan",
 		Short: "Show what a change of the ring would move, without changing anything",
-		Long: `Shows which slots would move if nodes joined or left, and how evenly the ring would be spread
-afterwards. Nothing is changed.
+		Long: `Shows which slots (replicas of vnodes) would move if nodes joined or left, and how evenly the data
+would be spread afterwards. Nothing is changed. To carry out a plan saved with --out or -o json,
+pass it to kvctl ring apply.
 
---add takes the names of registered nodes, or a number of nodes. A number takes spares first; for
-the rest it plans nodes that you still have to start, each in the zone with the fewest nodes.
-Without --add and --remove, the plan shows what the strategy would change for the present nodes,
-for example after some of them were started in other zones. --replace gives all slots of one node
-to another. --replicas shows where the replicas would be with another N of a namespace; to change
-it, see kvctl namespace set. To carry out a plan saved with --out or -o json, pass it to kvctl
-ring apply.
+--add takes the names of registered nodes, or a number of nodes. With a number, the plan uses spares
+first. For the rest it plans nodes that you still have to start, each in the zone with the fewest
+nodes. --replace gives all slots of one node to another node. Without --add and --remove, the plan
+shows what the strategy would change for the present nodes, for example after some of them were
+started in other zones. --replicas shows where the replicas would be if a namespace had another N.
+To change N, use kvctl namespace set.
 
-The nodes say how many bytes they hold. The time is an estimate: 64 MiB/s for each receiver, and at
-least 2 s for every 32 moves of a node. --steps shows the stages of the moves: how many run side by
-side is limited for each node, and the slots of a vnode move one after the other.
+The sizes are those that the nodes report. The time is an estimate: 64 MiB/s for each receiving
+node, and at least 2 s for every 32 moves of a node. --steps shows the stages of the moves: each
+node runs a limited number of moves at the same time, and the slots of one vnode move one after the
+other.
 
-The plan also shows how many pairs of nodes share a vnode. With N=3, such a pair takes the quorum
-of some keys away if both fail. With few pairs, nodes also serve more requests.
+The plan also shows how many pairs of nodes share a vnode. With N=3, some keys lose their quorum if
+both nodes of such a pair fail. With fewer pairs, the nodes also serve more requests.
 
-Strategy even gives every node the same number of slots, as far as zones allow, and moves little
-more than the share of the new nodes. weighted gives every node the same number of bytes, and moves
-nothing while all nodes are within 5% of the mean. split gives each new node half of one node's
-slots: it moves least, but a fourth node leaves the shares at 33, 17, 33 and 17%.
+The strategies are:
 
-Strategy copysets is even, or weighted if the setting placement says so, and keeps the pairs few.
-For that it moves up to 1.5 times the share of new nodes, and 2.5 times that of removed ones. It is
-the default, unless the setting copysets is off: then the default is even. --strategy copysets
-without --add or --remove converts the whole ring, which can move most of the data.
+  even      gives every node the same number of slots, as far as zones allow, and moves little
+            more than the share of the new nodes
+  weighted  gives every node the same number of bytes, and moves nothing while all nodes are
+            within 5% of the mean. If a namespace has partitions, the requests of the last
+            minutes count, too
+  split     gives each new node half of one node's slots. It moves the least data, but with a
+            fourth node the shares are 33, 17, 33 and 17%
+  copysets  works like even, or like weighted if the setting placement says so, and keeps the
+            number of pairs low. For that it moves up to 1.5 times the share of new nodes, and
+            2.5 times the share of removed nodes
 
-If a namespace has partitions, weighing counts the requests of the last minutes, too.`,
+The default is copysets, or even if the setting copysets is off. --strategy copysets without --add
+or --remove converts the whole ring, which can move most of the data.`,
 		Example: `  kvctl ring plan --add 1
   kvctl ring plan --add 3 --strategy split
   kvctl ring plan --strategy weighted --steps

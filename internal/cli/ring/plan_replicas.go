@@ -79,5 +79,5 @@ func (d *replicasDoc) write(w io.Writer) {
 		fmt.Fprintf(w, "%s: nothing is copied but what a remaining replica lacks\n", d.Title)
 	}
 	d.writeViolations(w)
-	fmt.Fprintf(w, "nothing was changed: make it with kvctl namespace set %s --n %d --wait\n", d.Namespace, d.N)
+	fmt.Fprintf(w, "nothing was changed: to change N, run kvctl namespace set %s --n %d --wait\n", d.Namespace, d.N)
 }

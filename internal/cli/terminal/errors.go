@@ -57,7 +57,7 @@ type NoClusterError struct {
 
 // What to do if a process refuses the handshake.
 const (
-	CertificateAdvice = "Give the client certificate, its key and the authority with --tls-cert, --tls-key and --tls-ca, " +
+	CertificateAdvice = "Give the client certificate, its key and the certificate authority (CA) with --tls-cert, --tls-key and --tls-ca, " +
 		"or use a context that names them (see kvctl context add)."
 	TokenAdvice = "A token is enough only while the cluster's setting access is warn or on. " +
 		"Until then, name a certificate with --tls-cert and --tls-key."

@@ -47,7 +47,7 @@ func (f *RecordFlags) AddWrite(cmd *cobra.Command) {
 
 // AddCondition adds the flags of writes in conditional namespaces.
 func (f *RecordFlags) AddCondition(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.Condition.absent, "if-absent", false, "only if the key has no value (in a conditional namespace)")
+	cmd.Flags().BoolVar(&f.Condition.absent, "if-absent", false, "only if the key has no value (needs a namespace of the kind redis or conditional)")
 	cmd.Flags().BoolVar(&f.Condition.present, "if-present", false, "only if the key has a value")
 	cmd.Flags().Var(Parsed(&f.Condition.version, "version", parseCondition), "if-version", "only if the value still has this version")
 	cmd.MarkFlagsMutuallyExclusive("if-absent", "if-present", "if-version")
@@ -69,7 +69,7 @@ func (f *RecordFlags) AddSnapshot(cmd *cobra.Command) {
 // AddSnapshots adds the flags of commands that take a snapshot by default.
 func (f *RecordFlags) AddSnapshots(cmd *cobra.Command) {
 	f.AddSnapshot(cmd)
-	cmd.Flags().BoolVar(&f.NoSnapshot, "no-snapshot", false, "in a conditional namespace: read each record as it is at the time, even parts of transactions")
+	cmd.Flags().BoolVar(&f.NoSnapshot, "no-snapshot", false, "in a namespace of the kind redis or conditional: read without a snapshot, so parts of transactions may be seen")
 	cmd.MarkFlagsMutuallyExclusive("snapshot", "no-snapshot")
 }
 
@@ -164,6 +164,6 @@ func (f *RecordFlags) AddChange(cmd *cobra.Command) *cobra.Command {
 	f.AddTrace(cmd)
 	f.AddCondition(cmd)
 	cmd.Flags().Var(TTLFlag(&f.TTL), "ttl",
-		"time to live of a key that has no value yet: 500ms, 30m, 12h, 7d, or never; a stored value keeps its own")
+		"time to live for a key that has no value yet: 500ms, 30m, 12h, 7d, or never; an existing value keeps its TTL")
 	return cmd
 }

@@ -107,7 +107,7 @@ func (t *Terminal) CanAsk() bool { return t.StdinIsTerminal && t.StderrIsTermina
 
 // AddYes adds the flag that answers the questions of Confirm to a command, and returns the command.
 func (t *Terminal) AddYes(cmd *cobra.Command) *cobra.Command {
-	cmd.Flags().BoolVar(&t.Yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&t.Yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
 

@@ -40,25 +40,28 @@ func Watch(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command 
 	cmd := &cobra.Command{
 		Use:   "watch [KEY]",
 		Short: "Show the changes of keys as they happen",
-		Long: `Shows the changes of a key, of the keys with a prefix, or of a whole namespace, until Ctrl-C. The
-command turns the feed on if you may manage the namespace. To watch the key ls, put -- before it.
+		Long: `Shows the changes of a key, of the keys with a prefix, or of a whole namespace, until Ctrl-C. A
+watch reads the namespace's feed, which is a log of its changes. If the feed is off and you have the
+permission manage, the command turns it on. To watch a key named ls, put -- before it.
 
-Every acknowledged write is shown at least once, unless a later write of its key is shown. With
---in-order or --until, overwritten ones are shown too, in the order of their times, within a second.
-The watch continues by itself when nodes fail. Nothing is shown at the moment that a value expires.
+Every acknowledged write is shown at least once, unless a later write of the same key is shown. With
+--in-order or --until, overwritten values are shown too, in the order of their timestamps, within a
+second. The watch continues automatically when nodes fail. Nothing is shown when a value expires.
 
-A time is now, a duration before now (2h), a duration after now (+30s), a time of today (14:05), a
-local date and time (2026-11-20 14:05), or as in RFC 3339 (2026-11-20T13:05:00Z).
+For --from and --until, a time is now, a duration before now (2h), a duration after now (+30s), a
+time of today (14:05), a local date and time (2026-11-20 14:05), or in RFC 3339
+(2026-11-20T13:05:00Z).
 
---save keeps the position in a file, and continues from there if the file exists; --from then only
-applies to the first run. The changes of the last seconds before the stop may be shown again.
+--save stores the watch's position in a file, and continues from there if the file exists. --from
+then applies only to the first run. The changes of the last seconds before a stop may be shown
+again.
 
-If the log no longer has the changes that are needed, and with --from start, all present records are
-listed first, between two lines that say so. Keys that the list does not name do not exist.
-With --until, the list and the changes end with the records as they were at that time. If the log
-cannot show them, the command fails.
+With --from start, or if the feed no longer has the changes that are needed, all current records are
+listed first, between two marker lines. Keys that are not in this list do not exist. With --until,
+the list and the changes together give the records as they were at that time. If the feed cannot
+provide that state, the command fails.
 
-With -o json each change is one line. Its kind is put, del, listing, listed or watermark.`,
+With -o json, each change is one line. Its kind is put, del, listing, listed or watermark.`,
 		Example: `  kvctl watch user/7 -n shop
   kvctl watch --prefix user/ -n shop --from start --save position
   kvctl watch -n shop --from 2h --until now -o json
@@ -85,13 +88,13 @@ With -o json each change is one line. Its kind is put, del, listing, listed or w
 	f.AddBounds(cmd)
 	l := cmd.Flags()
 	l.BoolVar(&f.KeysOnly, "keys-only", false, "do not show the values")
-	l.Var(terminal.Parsed(&f.from, "time|start", parseFrom), "from", "begin with the changes of this time, or with all present records (default: now)")
+	l.Var(terminal.Parsed(&f.from, "time|start", parseFrom), "from", "begin with the changes from this time; start begins with all current records (default: now)")
 	l.Var(terminal.Parsed(&f.until, "time", parseUntil), "until", "end when all changes up to this time have been shown")
-	l.BoolVar(&f.inOrder, "in-order", false, "show every write in the order of times, within a second")
-	l.StringVar(&f.save, "save", "", "file that keeps the position, so that the next run continues there")
-	l.BoolVar(&f.noList, "no-list", false, "fail if the log lacks changes, instead of listing all present records")
+	l.BoolVar(&f.inOrder, "in-order", false, "show every write in timestamp order, within a second")
+	l.StringVar(&f.save, "save", "", "file that stores the position, so that the next run continues there")
+	l.BoolVar(&f.noList, "no-list", false, "fail if the feed lacks changes, instead of listing all current records")
 	l.Var(terminal.Parsed(&f.share, "i/n", parseShare), "share", "divide the keys into n shares, and watch one of them: 0/4 to 3/4")
-	l.BoolVar(&f.watermarks, "watermarks", false, "also show each second up to which time all changes have been shown")
+	l.BoolVar(&f.watermarks, "watermarks", false, "also show, every second, the time up to which all changes have been shown")
 	cmd.AddCommand(watchLs(term, cluster))
 	return cmd
 }

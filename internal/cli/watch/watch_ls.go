@@ -24,9 +24,10 @@ func watchLs(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comman
 	return &cobra.Command{
 		Use:   "ls [NODE]",
 		Short: "List who watches which keys, and how far behind they are",
-		Long: `Lists the watches that all nodes serve, or the given one. BEHIND is the age of a watch's watermark,
-up to which it has all changes. A second is normal, even though changes arrive at once. Consumers
-that are not connected are not listed: the cluster keeps nothing about them.`,
+		Long: `Lists the open watches of all nodes, or of the given node. BEHIND is the age of a watch's watermark,
+which is the time up to which the watch has delivered all changes. One second is normal, even though
+changes arrive at once. Consumers that are not connected are not listed, because the cluster stores
+nothing about them.`,
 		Example: `  kvctl watch ls
   kvctl watch ls node2 -o json`,
 		RunE: func(cmd *cobra.Command, args []string) error {

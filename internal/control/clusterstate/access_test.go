@@ -159,7 +159,7 @@ func TestAccessChangesAreDescribed(t *testing.T) {
 			warnings: "alice may still write shop, because of role writers", leavesAsItWas: true},
 		{edits: []*adminv1.AccessEdit{revoke(ofUser("alice"), read|report|manage, "payroll"), grant(ofUser("alice"), admin|read, "*")},
 			what: "alice may read all namespaces, and operate the cluster; alice may no longer read, report on and manage payroll", name: "alice", shop: read | write | admin, payroll: read | write | admin,
-			warnings: "alice may still read payroll, because of a right for all namespaces"},
+			warnings: "alice may still read payroll, because of a permission for all namespaces"},
 		{edits: []*adminv1.AccessEdit{forget(ofRole("writers"))}, what: "alice no longer has role writers; role writers removed", shop: read | admin, payroll: read | admin},
 		{edits: []*adminv1.AccessEdit{addToken("alice", "laptop", "s", 86_400_000), setPassword("alice", "$argon2id$")},
 			what: "alice has token laptop until 1970-01-02 00:00 UTC; alice has a new password", name: "alice", shop: read | admin, payroll: read | admin},

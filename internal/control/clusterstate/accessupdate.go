@@ -42,7 +42,7 @@ func (s *State) UpdateAccess(r *adminv1.ChangeAccessRequest, nowMillis int64) (A
 	old := cmp.Or(t.Access, topology.Nobody)
 	if v := r.GetIfVersion(); v != 0 && v != old.Version {
 		return AccessUpdate{}, topology.Refuse(topology.Conflict, "ACCESS_CHANGED",
-			fmt.Sprintf("users and rights have changed: the request was made for version %d, and they are at version %d; look at them again with kvctl user ls", v, old.Version),
+			fmt.Sprintf("users and permissions have changed: the request was made for version %d, and they are at version %d; look at them again with kvctl user ls", v, old.Version),
 			"version", old.Version, "expected_version", v)
 	}
 	e := accessEditor{t: t, old: old, nowMillis: nowMillis, users: map[string]*topology.User{}, roles: map[string]*topology.AccessRole{}, revoked: slices.Clone(old.RevokedCertificates())}
@@ -306,13 +306,13 @@ func (e *accessEditor) grantOf(pb *adminv1.NamedGrant) (topology.Grant, error) {
 	rights, name := topology.RightsFromProto(pb.GetRights()), pb.GetNamespace()
 	switch {
 	case len(pb.GetRights()) == 0 || len(rights.Proto()) < len(pb.GetRights()):
-		return topology.Grant{}, topology.Refuse(topology.Invalid, "BAD_RIGHT", "write each right once: read, write, report, manage or operate")
+		return topology.Grant{}, topology.Refuse(topology.Invalid, "BAD_RIGHT", "write each permission once: read, write, report, manage or operate")
 	case name == topology.AllNamespaces || name == "" && rights == topology.Operate:
 		return topology.Grant{Namespace: 0, Rights: rights}, nil
 	case name == "":
 		return topology.Grant{}, topology.Refuse(topology.Invalid, "BAD_REQUEST", fmt.Sprintf("name the namespace that %s is for, or write %s for all", rights&^topology.Operate, topology.AllNamespaces))
 	case rights&topology.Operate != 0:
-		return topology.Grant{}, topology.Refuse(topology.Invalid, "BAD_RIGHT", "operate is a right for the whole cluster, not for a namespace: grant it without one", "namespace", name)
+		return topology.Grant{}, topology.Refuse(topology.Invalid, "BAD_RIGHT", "operate is a permission for the whole cluster, not for a namespace: grant it without one", "namespace", name)
 	}
 	ns := e.t.Namespace(name)
 	if ns == nil {
@@ -376,7 +376,7 @@ func (e *accessEditor) remaining(next *topology.Access) (warnings []string) {
 			continue
 		}
 		if left := next.RightsOf(g.user).In(g.Namespace) & g.Rights; left != 0 {
-			why := "because of a right for all namespaces"
+			why := "because of a permission for all namespaces"
 			for _, name := range u.Roles {
 				if role := next.Role(name); role != nil && slices.ContainsFunc(role.Grants, func(r topology.Grant) bool {
 					return (r.Namespace == 0 || r.Namespace == g.Namespace) && r.Rights&left != 0

@@ -132,7 +132,7 @@ func (s *State) accessOf(version uint64) (*topology.Access, error) {
 	}
 	if at != version {
 		return nil, topology.Refuse(topology.NotFound, "ACCESS_VERSION_NOT_FOUND",
-			fmt.Sprintf("version %d of users and rights is not kept: there are versions %d to %d", version, max(1, s.oldestAccess()), now.Version),
+			fmt.Sprintf("version %d of users and permissions is not kept: there are versions %d to %d", version, max(1, s.oldestAccess()), now.Version),
 			"version", version, "oldest", s.oldestAccess(), "newest", now.Version)
 	}
 	exists := func(id uint32) bool { return s.Topology.NamespaceByID(id) != nil }

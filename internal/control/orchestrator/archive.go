@@ -186,6 +186,6 @@ func (a *archive) status() *adminv1.ArchiveStatus {
 
 func (a *archive) describe(reg prometheus.Registerer) {
 	registerGauge(reg, "backup", "archive_lag_seconds",
-		"Age of the newest moment that can be restored, for the namespace where it is greatest, as the leader knows it; 0 without a continuous schedule.",
+		"Age of the latest point in time that can be restored, for the namespace that is furthest behind, as the leader knows it; 0 without continuous backups.",
 		func() float64 { return float64(a.status().GetLagMs()) / 1000 })
 }

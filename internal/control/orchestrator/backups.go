@@ -388,7 +388,7 @@ func (b *backups) describe(reg prometheus.Registerer) {
 			return 0
 		})
 	}
-	gauge("age_ratio", "Age of the newest backup that another node has read back over the interval of the schedule, as the leader knows it; 0 without a schedule.", func(s *adminv1.BackupStatus) float64 {
+	gauge("age_ratio", "Age of the newest verified backup (read back by another node) divided by the interval of the schedule, as the leader knows it; 0 without a schedule.", func(s *adminv1.BackupStatus) float64 {
 		t := b.o.machine.topology()
 		newest := time.UnixMilli(int64(s.GetNewestMs()))
 		b.mu.Lock()

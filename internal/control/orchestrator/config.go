@@ -43,7 +43,7 @@ type Bootstrap struct {
 	Vnodes int `yaml:"vnodes" help:"number of vnodes, a power of two; fixed for the life of the cluster"`
 	// Administrator and AppTokenSHA256, unless they are "", give the cluster its first users.
 	Administrator  string `yaml:"administrator" help:"first user, who may do everything"`
-	AppTokenSHA256 string `yaml:"app_token_sha256" help:"hash, in hex, of a token for a first user app, who may read and write namespace default and database 0"`
+	AppTokenSHA256 string `yaml:"app_token_sha256" help:"SHA-256 hash, in hex, of a token for a first user named app, who may read and write namespace default and database 0"`
 	// Access takes the place of Settings.Access, because its default depends on TLS: auto, off, warn or on. Default auto.
 	Access string `yaml:"access" onoff:"true" help:"whether users need permissions: off, on, or warn, which only logs what would be refused; auto: on if the orchestrator has TLS"`
 	// Settings are the first settings of the cluster. In files they are beside the keys above. Without
@@ -54,7 +54,7 @@ type Bootstrap struct {
 // Config holds an orchestrator's process settings.
 type Config struct {
 	// Name is one of Peers. Required.
-	Name string `yaml:"name" help:"this orchestrator, one of peers (required)"`
+	Name string `yaml:"name" help:"name of this orchestrator, which must be listed in peers (required)"`
 	// DataDir is the directory of the Raft store. Required.
 	DataDir string `yaml:"data_dir" help:"directory of the Raft store (required)"`
 	// Listen, AdminListen, GossipListen and RaftListen are the host:port to listen on.
@@ -67,15 +67,15 @@ type Config struct {
 	// orchestrator's entry gives its addresses, and the other entries only say where to look for the others.
 	Peers []Peer `yaml:"peers"`
 	// Join is for an orchestrator that is added to a cluster. Peers may then have any length.
-	Join bool `yaml:"join_existing,omitempty" help:"never found a cluster: with an empty data_dir, wait for kvctl orchestrator add; peers needs only this orchestrator"`
+	Join bool `yaml:"join_existing,omitempty" help:"never create a new cluster: with an empty data_dir, wait for kvctl orchestrator add; peers needs only this orchestrator"`
 	// Bootstrap configures a new cluster.
 	Bootstrap Bootstrap `yaml:"bootstrap"`
 	// Recover is the path of the file that kvctl recover wrote. The orchestrators of a new
 	// generation start with it in empty directories. Afterwards it has no effect.
-	Recover string `yaml:"recover" help:"file of kvctl recover, to begin a new generation of a cluster whose orchestrators are lost; data_dir must be empty"`
+	Recover string `yaml:"recover" help:"file written by kvctl recover, to begin a new generation of a cluster whose orchestrators are lost; data_dir must be empty"`
 	// ElectionTimeout is the least time that an orchestrator waits for its leader before it starts
 	// an election. Default 1 s.
-	ElectionTimeout time.Duration `yaml:"election_timeout" help:"least time without a leader before an election"`
+	ElectionTimeout time.Duration `yaml:"election_timeout" help:"minimum time without a leader before an election"`
 	// HoldVersion, unless it is 0, keeps the version of the cluster from rising above it. It is a setting of the process, because
 	// the leader of the previous release could not take it as one of the cluster.
 	HoldVersion int `yaml:"hold_version,omitempty" help:"keep the cluster at this version during an upgrade, so that you can go back; 0: raise it once every process supports a higher one"`
@@ -86,7 +86,7 @@ type Config struct {
 	// own.
 	TLS secure.TLSFiles `yaml:"tls"`
 	// AdminTLS is auto, on or off. Default auto.
-	AdminTLS string `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it asks nobody; auto: on if the process has TLS"`
+	AdminTLS string `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it needs no login; auto: on if the process has TLS"`
 	// GossipKey encrypts gossip: 16, 24 or 32 bytes in base64, the same on all processes.
 	GossipKey string `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
 

@@ -22,11 +22,11 @@ const namedNamespaces = 100
 var (
 	nodeHealthyDesc = prometheus.NewDesc("kvasir_cluster_node_healthy", "1 for a registered node that this orchestrator considers healthy, else 0.", []string{"node", "incarnation"}, nil)
 	degradedDesc    = prometheus.NewDesc("kvasir_cluster_degraded_vnodes", "Vnodes with fewer live replicas than the largest N.", nil, nil)
-	shortDesc       = prometheus.NewDesc("kvasir_cluster_short_vnodes", "Vnodes with so few live voting replicas that a lost one cannot be rebuilt: N−q+1, q a majority.", nil, nil)
-	unwritablesDesc = prometheus.NewDesc("kvasir_cluster_unwritable_namespaces", "Namespaces of which some vnodes take no writes by the default W.", nil, nil)
-	unreadablesDesc = prometheus.NewDesc("kvasir_cluster_unreadable_namespaces", "Namespaces of which some vnodes cannot be read by the default R.", nil, nil)
-	unwritableDesc  = prometheus.NewDesc("kvasir_cluster_unwritable_vnodes", "Vnodes with too few replicas for the namespace's default W that take writes now, of the 100 oldest namespaces.", []string{"namespace"}, nil)
-	unreadableDesc  = prometheus.NewDesc("kvasir_cluster_unreadable_vnodes", "Vnodes with too few replicas for the namespace's default R that answer reads now, of the 100 oldest namespaces.", []string{"namespace"}, nil)
+	shortDesc       = prometheus.NewDesc("kvasir_cluster_short_vnodes", "Vnodes with so few live voting replicas that a lost replica cannot be rebuilt. A rebuild needs N−q+1 replicas, where q is a majority.", nil, nil)
+	unwritablesDesc = prometheus.NewDesc("kvasir_cluster_unwritable_namespaces", "Namespaces in which some vnodes cannot be written with the default W.", nil, nil)
+	unreadablesDesc = prometheus.NewDesc("kvasir_cluster_unreadable_namespaces", "Namespaces in which some vnodes cannot be read with the default R.", nil, nil)
+	unwritableDesc  = prometheus.NewDesc("kvasir_cluster_unwritable_vnodes", "Vnodes that have too few writable replicas for the namespace's default W. Reported for the 100 oldest namespaces.", []string{"namespace"}, nil)
+	unreadableDesc  = prometheus.NewDesc("kvasir_cluster_unreadable_vnodes", "Vnodes that have too few readable replicas for the namespace's default R. Reported for the 100 oldest namespaces.", []string{"namespace"}, nil)
 )
 
 func (c clusterCollector) Describe(out chan<- *prometheus.Desc) {
@@ -97,14 +97,14 @@ func (o *Orchestrator) ofState(value func(*clusterstate.State) float64) func() f
 // describe registers the gauges of an orchestrator.
 func (o *Orchestrator) describe(reg prometheus.Registerer) {
 	gauge := func(name, help string, f func() float64) { registerGauge(reg, "orchestrator", name, help, f) }
-	gauge("leader", "1 while this orchestrator leads.", func() float64 { return oneIf(o.leads()) })
-	gauge("slow_disk_seconds", "How long a sync takes while the disk keeps being slow, and otherwise 0.", func() float64 {
+	gauge("leader", "1 while this orchestrator is the leader.", func() float64 { return oneIf(o.leads()) })
+	gauge("slow_disk_seconds", "Duration of a disk sync while the disk is persistently slow, otherwise 0.", func() float64 {
 		disk := o.raft.Disk()
 		return oneIf(disk.Chronic > 0) * disk.Delay.Seconds()
 	})
 	gauge("term", "Raft term.", func() float64 { return float64(o.raft.Status().Term) })
 	gauge("applied_index", "Last entry of the Raft log that was applied.", func() float64 { return float64(o.raft.Status().Applied) })
-	gauge("epoch", "Epoch of the agreed topology.", o.ofState(func(s *clusterstate.State) float64 { return float64(s.Topology.Epoch) }))
+	gauge("epoch", "Epoch (version number) of the agreed topology.", o.ofState(func(s *clusterstate.State) float64 { return float64(s.Topology.Epoch) }))
 	gauge("nodes", "Registered nodes.", o.ofState(func(s *clusterstate.State) float64 { return float64(len(s.Topology.Nodes)) }))
 	gauge("unhealthy_nodes", "Nodes that this orchestrator considers unhealthy.", o.ofState(func(s *clusterstate.State) float64 {
 		return float64(len(s.Topology.NodesWhere(func(n *topology.Node) bool { return !o.health.healthy(n.Incarnation) })))
@@ -116,13 +116,13 @@ func (o *Orchestrator) describeRing(reg prometheus.Registerer) {
 	gauge := func(name, help string, f func(*clusterstate.State) float64) {
 		registerGauge(reg, "ring", name, help, o.ofState(f))
 	}
-	gauge("imbalance_ratio", "Slots of the node that has most over the mean of the nodes that have some; 1 is even, 0 no ring.", func(s *clusterstate.State) float64 {
+	gauge("imbalance_ratio", "Slots of the node with the most slots, divided by the mean of the nodes that have slots; 1 is even, and 0 means that the ring has not formed.", func(s *clusterstate.State) float64 {
 		return s.Topology.Imbalance()
 	})
-	gauge("losses", "How often nodes were given up for lost with too few replicas left of some vnodes.", func(s *clusterstate.State) float64 {
+	gauge("losses", "Times that nodes were given up as lost although some vnodes had too few replicas left.", func(s *clusterstate.State) float64 {
 		return float64(len(s.Losses))
 	})
-	gauge("last_loss_timestamp_seconds", "When nodes were last given up for lost with too few replicas left, in seconds since 1970; 0: never.", func(s *clusterstate.State) float64 {
+	gauge("last_loss_timestamp_seconds", "When nodes were last given up as lost with too few replicas left, in seconds since 1970; 0: never.", func(s *clusterstate.State) float64 {
 		if n := len(s.Losses); n > 0 {
 			return float64(s.Losses[n-1].AtMillis) / 1000
 		}
@@ -139,7 +139,7 @@ func (o *Orchestrator) describeRing(reg prometheus.Registerer) {
 	gauge("node_loss_does_not_fit", "1 while the other nodes lack the disk space to replace a node if it fails.", func(s *clusterstate.State) float64 {
 		return oneIf(s.Condition(clusterstate.ConditionHeadroom) != "")
 	})
-	gauge("moves_left", "Moves of the operation under way that are not done.", func(s *clusterstate.State) float64 {
+	gauge("moves_left", "Moves of the current operation that are not finished.", func(s *clusterstate.State) float64 {
 		if op := s.Active(); op != nil {
 			return float64(op.Left())
 		}

@@ -26,12 +26,12 @@ const (
 // be the same on every orchestrator.
 type Config struct {
 	// Kind is one of the kinds. Default recommend.
-	Kind string `yaml:"kind" help:"who launches and ends nodes: recommend (nobody), process, docker, kubernetes or exec"`
+	Kind string `yaml:"kind" help:"what launches and terminates nodes: recommend (nobody), process, docker, kubernetes or exec"`
 	// Cluster distinguishes the cluster's instances from those of other clusters that use the same
 	// engine or hook. Required for docker, kubernetes and exec, and never to be changed.
-	Cluster string `yaml:"cluster" help:"name that tells this cluster's instances from others' (required for docker, kubernetes and exec)"`
+	Cluster string `yaml:"cluster" help:"name that distinguishes this cluster's instances from those of other clusters (required for docker, kubernetes and exec)"`
 	// Timeout bounds one launch, end or list. Default 1 min.
-	Timeout time.Duration `yaml:"timeout" help:"how long a launch, an end or a list may take"`
+	Timeout time.Duration `yaml:"timeout" help:"how long it may take to launch, terminate or list nodes"`
 	// LaunchTimeout is how long a launched node may take to register before it is ended again.
 	// Default 5 min.
 	LaunchTimeout time.Duration `yaml:"launch_timeout" help:"how long a launched node may take to register"`
@@ -54,9 +54,9 @@ func (c *Config) nodeEnvironment() []string {
 // ProcessConfig is for processes of a development cluster on this machine.
 type ProcessConfig struct {
 	// Dir is the development cluster's directory. Required.
-	Dir string `yaml:"dir" help:"directory of the development cluster whose processes the nodes are"`
+	Dir string `yaml:"dir" help:"directory of the development cluster in which the nodes run as processes"`
 	// BinDir is the directory of kvnode. Default: that of this executable.
-	BinDir string `yaml:"bin_dir" help:"directory of kvnode (default: that of this executable)"`
+	BinDir string `yaml:"bin_dir" help:"directory of kvnode (default: the directory of this executable)"`
 }
 
 // ExecConfig is for a hook, an executable of the operator's.
@@ -69,7 +69,7 @@ type ExecConfig struct {
 // DockerConfig is for containers.
 type DockerConfig struct {
 	// Socket is the engine's. Default unix:///var/run/docker.sock.
-	Socket string `yaml:"socket" help:"socket of the engine, unix://PATH"`
+	Socket string `yaml:"socket" help:"socket of the Docker engine, unix://PATH"`
 	// Image has kvnode. Required; it must be on the engine, since it is not pulled.
 	Image string `yaml:"image" help:"image with kvnode; it is not pulled"`
 	// Network is one in which the engine resolves names, and through which nodes reach the
@@ -77,7 +77,7 @@ type DockerConfig struct {
 	Network string `yaml:"network" help:"network that containers join; not the default bridge, which does not resolve names"`
 	// NamePrefix and the node's name are the container's name, under which others reach
 	// it. Default: the cluster and a dash.
-	NamePrefix string `yaml:"name_prefix" help:"what container names begin with (default: the cluster and a dash)"`
+	NamePrefix string `yaml:"name_prefix" help:"prefix of container names (default: the cluster's name and a dash)"`
 	// DataDir is where the volume is mounted. Default /data.
 	DataDir string `yaml:"data_dir" help:"where the node's volume is mounted in the container"`
 	// Command replaces the image's own. Env, as NAME=VALUE, takes precedence over the

@@ -107,7 +107,7 @@ func checkTarget(part float64) error {
 	case part >= LeastTarget && part <= MostTarget:
 		return nil
 	case part > MostTarget:
-		return fmt.Errorf("write at most %s: the nodes need room for the load of one that fails", percent(MostTarget))
+		return fmt.Errorf("write at most %s: the nodes need spare capacity for the load of one that fails", percent(MostTarget))
 	}
 	return fmt.Errorf("write %s to %s, or leave it out", percent(LeastTarget), percent(MostTarget))
 }

@@ -64,7 +64,7 @@ func (c *condition) compile(s source, quoted bool, zone *time.Location) error {
 	case opEQ, opNE, opLT, opLE, opGT, opGE:
 	case opContains, opPrefix:
 		if s.isNumber() {
-			return fmt.Errorf("a number has no text to search: want ==, !=, <, <=, > or >=")
+			return fmt.Errorf("a number cannot be searched like a string: want ==, !=, <, <=, > or >=")
 		}
 		quoted = true
 	case opExists, opMissing:
@@ -107,7 +107,7 @@ func (c *condition) compileLiteral(s source, quoted bool, zone *time.Location) e
 		return nil
 	case c.text == "null" && !c.ofKey:
 		if c.comparison != opEQ && c.comparison != opNE {
-			return fmt.Errorf("null is neither less nor greater than anything: want == or !=, or \"null\" for the text")
+			return fmt.Errorf("null is neither less nor greater than anything: want == or !=, or \"null\" for the string")
 		}
 		c.kind = Null
 		return nil

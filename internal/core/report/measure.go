@@ -38,7 +38,7 @@ func (q *Query) compileMeasure(in *kvv1.ReportMeasure) (measure, error) {
 		return m, fmt.Errorf("%s: %w", FormatMeasure(in), err)
 	}
 	if m.field = at; m.adds() && q.fields[at].source == fromKey {
-		return m, fmt.Errorf("%s: a key is text: want a field that holds numbers", FormatMeasure(in))
+		return m, fmt.Errorf("%s: a key is a string: want a field that holds numbers", FormatMeasure(in))
 	}
 	return m, nil
 }

@@ -202,7 +202,7 @@ func (p *conditionParser) literal(field string, comparison kvv1.ReportComparison
 	}
 	text, quoted, err := p.word(ends)
 	if err == nil && text == "" && !quoted {
-		err = errors.New("want a literal: a number, true, false, null or text, quoted if it is empty or holds spaces")
+		err = errors.New("want a literal: a number, true, false, null or a string, quoted if it is empty or holds spaces")
 	}
 	return &kvv1.ReportCondition{Field: field, Comparison: comparison, Literal: []byte(text), Quoted: quoted}, err
 }
@@ -216,7 +216,7 @@ func (p *conditionParser) word(ends string) (text string, quoted bool, _ error) 
 	}
 	text, rest := cutBefore(p.rest, ends)
 	if text != "" && !isPlainLiteral(text) {
-		return "", false, fmt.Errorf("%s: want quotes around a text with invisible characters", parse.Quote(text))
+		return "", false, fmt.Errorf("%s: want quotes around a string with invisible characters", parse.Quote(text))
 	}
 	p.advanceTo(rest)
 	return text, false, nil
@@ -232,7 +232,7 @@ func cutQuoted(s string) (text, rest string, _ error) {
 		text, err = strconv.Unquote(quoted)
 		return text, s[len(quoted):], err
 	}
-	return "", "", fmt.Errorf("%s: want one quoted text, such as \"a b\" or 'a b'", parse.Quote(s))
+	return "", "", fmt.Errorf("%s: want one quoted string, such as \"a b\" or 'a b'", parse.Quote(s))
 }
 
 // RequiredFields returns the fields that a condition compares, apart from those that it only wants to be missing.

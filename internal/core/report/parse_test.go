@@ -65,7 +65,7 @@ func TestParseConditionRefuses(t *testing.T) {
 		"a ^ 1":                         "want FIELD OPERATOR LITERAL",
 		"a == ":                         "literal",
 		"a == b c":                      `want and, or or the end before "c": a literal is quoted if it holds spaces`,
-		`a == "b`:                       "want one quoted text",
+		`a == "b`:                       "want one quoted string",
 		`a == "b" c`:                    `the end before "c"`,
 		"a == 'b' 'c'":                  `the end before "'c'"`,
 		"== 1":                          "the field is empty",

@@ -297,7 +297,7 @@ func TestCompileRefuses(t *testing.T) {
 		{where(condition(t, "a < null")), "null is neither less nor greater"},
 		{where(condition(t, "@size == many")), `on field @size: literal "many": want a number of bytes`},
 		{where(condition(t, "@written > yesterday")), "want milliseconds since 1970 or a time such as"},
-		{where(condition(t, "@expires ~ 5")), "a number has no text"},
+		{where(condition(t, "@expires ~ 5")), "a number cannot be searched"},
 		{where(condition(t, "exists(@key)")), "every record has this field"},
 		{where(&kvv1.ReportCondition{Field: "a", Comparison: kvv1.ReportComparison_REPORT_COMPARISON_MISSING, Literal: []byte("1")}), "take no literal"},
 		{aggregate(t, nil), "measures: want at least one"},
@@ -305,7 +305,7 @@ func TestCompileRefuses(t *testing.T) {
 		{aggregate(t, make([]string, 17), "count"), "17 fields: the limit is 16"},
 		{measure(0, "a"), "measure 1: function 0: want count"},
 		{measure(kvv1.ReportMeasure_FUNCTION_SUM, ""), "measure 1: sum: the field is empty"},
-		{measure(kvv1.ReportMeasure_FUNCTION_AVG, "@key"), "avg(@key): a key is text"},
+		{measure(kvv1.ReportMeasure_FUNCTION_AVG, "@key"), "avg(@key): a key is a string"},
 		{measure(kvv1.ReportMeasure_FUNCTION_MAX, "@kye"), "max(@kye): field @kye"},
 	} {
 		if _, err := report.Compile(tc.query, time.UTC); err == nil || !strings.Contains(err.Error(), tc.want) {

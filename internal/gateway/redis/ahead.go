@@ -129,7 +129,7 @@ func (c *conn) flushAndRead() error {
 	if !a.timer.Stop() {
 		c.in.interrupt()
 		if <-a.filled; a.full && err != nil {
-			(&call{conn: c}).reported(engine.Errorf("the client reads no replies, and the node has no room for more of its pipeline: raise the limit with kvctl config set %s", topology.KeyMaxCommandBytes))
+			(&call{conn: c}).reported(engine.Errorf("the client reads no replies, and the node has no memory for more of its pipeline: raise the limit with kvctl config set %s", topology.KeyMaxCommandBytes))
 		}
 	}
 	return cmp.Or(err, demoted)

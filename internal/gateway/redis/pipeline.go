@@ -208,7 +208,7 @@ func (c *conn) runWindow(w *window) (err error) {
 	return err
 }
 
-var errNoRoom = errors.New("there is no room for the replies")
+var errNoRoom = errors.New("there is no memory for the replies")
 
 func (g *group) run(by path) {
 	defer func(began time.Time) { g.logIfSlow(g.commands, time.Since(began)) }(time.Now())

@@ -277,7 +277,7 @@ func newMetrics(reg prometheus.Registerer) metrics {
 			Namespace: "kvasir", Subsystem: "redis", Name: "commands_total", Help: "Commands of Redis clients, by name.",
 		}, []string{"command"}),
 		refusals: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Namespace: "kvasir", Subsystem: "redis", Name: "refusals_total", Help: "Commands that Redis would have served, by the setting that limits them, or other.",
+			Namespace: "kvasir", Subsystem: "redis", Name: "refusals_total", Help: "Commands that Kvasir refused and Redis would have served, by the setting that limits them, or other.",
 		}, []string{"limit"}),
 	}
 	for _, limit := range append(limitSettings, "other") { // so that the first refusal is an increase

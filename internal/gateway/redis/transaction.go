@@ -33,7 +33,7 @@ const (
 // resizeTransaction sets the memory of the watches and queued commands, or returns why it cannot.
 func (c *call) resizeTransaction(bytes int) (refusal engine.Error) {
 	if bytes > max(c.transactionBytes, maxQueuedBytes) && bytes > c.commandBytes()/2 {
-		return c.reported(engine.Errorf("ERR the node has no room for a transaction of more than %d MiB: split it, or raise the limit with kvctl config set %s", bytes>>20, topology.KeyMaxCommandBytes))
+		return c.reported(engine.Errorf("ERR the node has no memory for a transaction of more than %d MiB: split it, or raise the limit with kvctl config set %s", bytes>>20, topology.KeyMaxCommandBytes))
 	}
 	if err := c.transactionMemory.ResizeWithin(c.ctx, budget.Expansion*bytes, c.patience()); err != nil {
 		return c.reported(errorReply(err))

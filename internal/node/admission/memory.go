@@ -61,11 +61,11 @@ func (c *Controller) registerMemory() {
 	c.cfg.Metrics.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts("bytes", "Memory that requests and replies have reserved, on all ports.")),
 			func() float64 { return float64(use().HeldBytes) }),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts("pool_bytes", "Memory that requests share. One request at a time may exceed it.")),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts("pool_bytes", "Memory limit that all requests share. One request at a time may exceed it.")),
 			func() float64 { return float64(use().PoolBytes) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts("waiting", "Requests that wait for memory.")),
 			func() float64 { return float64(use().Waiting) }),
-		prometheus.NewCounterFunc(prometheus.CounterOpts(opts("refused_total", "Requests that have waited for memory in vain.")),
+		prometheus.NewCounterFunc(prometheus.CounterOpts(opts("refused_total", "Requests that waited for memory and did not get it.")),
 			func() float64 { return float64(use().Refused) }),
 	)
 }

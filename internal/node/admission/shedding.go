@@ -106,9 +106,9 @@ func (c *Controller) registerLimits() {
 				Namespace: "kvasir", Subsystem: "coordinator", Name: name, Help: help, ConstLabels: prometheus.Labels{"of": of},
 			}, f))
 		}
-		gauge("limit", "Requests, or writes among them, that are served at once at most: it falls while they wait too long within the node.",
+		gauge("limit", "Current limit on concurrent requests, or on concurrent writes. It falls while requests wait too long within the node.",
 			func() float64 { return float64(l.limit.Load()) })
-		gauge("wait_seconds", "Mean time of late that requests have waited for a processor, or writes for the commit of the node's own copy.",
+		gauge("wait_seconds", "Recent mean time that requests waited for a CPU, or that writes waited for the commit on this node.",
 			func() float64 { return l.wait(time.Now()).Seconds() })
 	}
 }

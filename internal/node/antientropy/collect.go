@@ -118,7 +118,7 @@ func NewCollector(cfg CollectorConfig) *Collector {
 	}
 	c.mu.places = map[storage.Place]*placeState{}
 	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "kvasir", Subsystem: "collect", Name: "pinned_seconds", Help: "For how long the vnode that waits longest, of those that this node leads, has come to no certificate.",
+		Namespace: "kvasir", Subsystem: "collect", Name: "pinned_seconds", Help: "Longest time for which garbage collection has been unable to certify the deleted records of a vnode that this node leads.",
 	}, func() float64 { return c.pinned().Seconds() }))
 	return c
 }

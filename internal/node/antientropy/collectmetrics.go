@@ -17,14 +17,14 @@ func newCollectMetrics(r prometheus.Registerer, store *storage.Store) collectMet
 		return prometheus.CounterOpts{Namespace: "kvasir", Subsystem: "collect", Name: name, Help: help}
 	}
 	m := collectMetrics{
-		certificates: prometheus.NewCounter(opts("certificates_total", "Certificates that this node has issued as a leader.")),
-		compactions:  prometheus.NewCounter(opts("compactions_total", "Vnodes compacted because much was removed from them.")),
-		void:         prometheus.NewCounterVec(opts("void_rounds_total", "Rounds that came to no certificate, by reason."), []string{"reason"}),
+		certificates: prometheus.NewCounter(opts("certificates_total", "Garbage collection certificates that this node has issued as the leader of a vnode. A certificate allows replicas to remove deleted records.")),
+		compactions:  prometheus.NewCounter(opts("compactions_total", "Vnodes that were compacted because garbage collection removed much of their data.")),
+		void:         prometheus.NewCounterVec(opts("void_rounds_total", "Rounds of garbage collection that ended without a certificate, by reason."), []string{"reason"}),
 	}
 	r.MustRegister(m.certificates, m.compactions, m.void,
-		prometheus.NewCounterFunc(opts("removed_records_total", "Dead records removed from this node's disk."),
+		prometheus.NewCounterFunc(opts("removed_records_total", "Deleted and expired records that garbage collection removed from this node's disk."),
 			func() float64 { return float64(store.Removals().Removed) }),
-		prometheus.NewCounterFunc(opts("skipped_records_total", "Late repairs that brought what had been removed already."),
+		prometheus.NewCounterFunc(opts("skipped_records_total", "Late repairs that delivered records which garbage collection had already removed."),
 			func() float64 { return float64(store.Removals().Skipped) }))
 	return m
 }

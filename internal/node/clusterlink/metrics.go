@@ -30,11 +30,11 @@ func newMetrics(r prometheus.Registerer) metrics {
 	return metrics{
 		records:     counter("records_total", "Records that have come from a linked cluster."),
 		conflicts:   counter("conflicts_total", "Writes of a linked cluster that have lost against concurrent writes of this cluster."),
-		copies:      counter("copies_total", "Copies of a share of the keys, made because the feed of a linked cluster was not enough."),
+		copies:      counter("copies_total", "Full copies of a share of the keys, made because the feed of a linked cluster lacked the changes that were needed."),
 		up:          gauge("up", "1 while a link with another cluster is running or copying, else 0."),
 		behind:      gauge("behind_seconds", "How far this cluster is behind a linked one."),
 		interrupted: gauge("interrupted_seconds", "For how long a link has been cut, paused or stalled."),
-		limit:       gauge("max_age_seconds", "After how long an interruption a link is given up."),
+		limit:       gauge("max_age_seconds", "How long a link may be interrupted before it stops (the setting max_link_age)."),
 		clock:       gauge("clock_ahead_seconds", "How far the clock of a linked cluster is ahead."),
 	}
 }

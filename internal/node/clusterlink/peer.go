@@ -186,7 +186,7 @@ func unanswered(e *kverror.Error) bool {
 func (p *peer) explain(err error) (problem string, cut bool) {
 	switch e, l := kverror.AsError(err), p.link; {
 	case e.Refused():
-		return fmt.Sprintf("%s refuses the link's user (%s): run kvctl link add again, which renews its right and its token", l.Name, e.Message), false
+		return fmt.Sprintf("%s refuses the link's user (%s): run kvctl link add again, which renews its permission and its token", l.Name, e.Message), false
 	case e.Reason == kverror.ReasonWrongPeer:
 		return fmt.Sprintf("another cluster answers at the endpoints of %s (%s). If they lead elsewhere from here, correct its context, and run "+
 			"kvctl link add again. If %[1]s was emptied or restored%[3]s", l.Name, l.Route.Endpoints, resetAdvice(l)), false

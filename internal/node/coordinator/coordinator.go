@@ -162,11 +162,11 @@ func New(cfg Config) *Coordinator {
 	c.known.byKey, c.known.limit = map[namespacedKey]*knownRegister{}, usualKnownBytes
 	c.rounds = newRoundMetrics(cfg.Metrics)
 	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "kvasir", Subsystem: "conditional", Name: "cache_bytes", Help: "Memory of the records and rows that this node knows from its own rounds.",
+		Namespace: "kvasir", Subsystem: "conditional", Name: "cache_bytes", Help: "Memory used to cache the records and rows of this node's own consensus rounds.",
 	}, func() float64 { return float64(c.CachedBytes()) }), prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "kvasir", Subsystem: "coordinator", Name: "hottest_key_ratio", Help: "Share of the keys asked for that is one and the same key, over the last ten seconds or so.",
+		Namespace: "kvasir", Subsystem: "coordinator", Name: "hottest_key_ratio", Help: "Share of the requested keys that the hottest key accounts for, over about the last ten seconds.",
 	}, c.hot.hottest), prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "kvasir", Subsystem: "partition", Name: "busiest_keys_per_second", Help: "Keys a second that this node is asked for in its busiest partition.",
+		Namespace: "kvasir", Subsystem: "partition", Name: "busiest_keys_per_second", Help: "Keys per second that this node is asked for in its busiest partition.",
 	}, c.busiestPartition))
 	c.Admission = admission.New(admission.Config{
 		Topology: cfg.Fence.Topology, OnAdvance: cfg.Fence.OnAdvance, Refuse: cfg.Refuse, Stalled: cfg.Stalled, Size: cfg.Size,

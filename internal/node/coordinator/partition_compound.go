@@ -45,7 +45,7 @@ func errWrongType(value []byte) error {
 		return errCompoundMark()
 	}
 	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonWrongType,
-		"the key has a collection %s: use a client of Redis, or read it with kvctl get", bytes.ToValidUTF8(clipped(partition.Shown(value)), nil))
+		"the key has a collection %s: use a Redis client, or read it with kvctl get", bytes.ToValidUTF8(clipped(partition.Shown(value)), nil))
 }
 
 func errCompoundMark() error {

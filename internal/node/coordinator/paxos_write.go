@@ -208,7 +208,7 @@ func (c *Coordinator) refusal(d decision, ns *topology.Namespace, name string) e
 func (c *Coordinator) forgotten(again bool) error {
 	if again {
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown,
-			"write outcome unknown: the key was written often since the first attempt, or that was long ago, so nothing tells whether it took effect; read the key to find out").
+			"write outcome unknown: the key was written often since the first attempt, or that was long ago, so it is not known whether it took effect; read the key to find out").
 			With("final", true)
 	}
 	return kverror.Errorf(codes.Aborted, kverror.ReasonRequestForgotten,

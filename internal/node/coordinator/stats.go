@@ -177,14 +177,14 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help:    "Time from a client's request to its answer, by operation and result code.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17),
 		}, []string{"operation", "code"}),
-		refused:      &refusals{Counter: counter("requests_refused_total", "Requests refused because a bound was reached.")},
-		notEnough:    counter("not_enough_replicas_total", "Requests refused because too few replicas were live, or had room for the value."),
+		refused:      &refusals{Counter: counter("requests_refused_total", "Requests refused because a limit was reached.")},
+		notEnough:    counter("not_enough_replicas_total", "Requests refused because too few replicas were live, or had disk space for the value."),
 		unknown:      counter("outcome_unknown_total", "Writes with fewer acknowledgements than needed."),
-		staleEpoch:   counter("stale_epochs_total", "Attempts that a replica refused for an older epoch."),
-		belowPromise: counter("below_promise_total", "Attempts whose version a replica had promised not to accept any longer."),
+		staleEpoch:   counter("stale_epochs_total", "Attempts that a replica refused because they were routed by an outdated topology (epoch)."),
+		belowPromise: counter("below_promise_total", "Write attempts that a replica refused because it no longer accepts versions that old."),
 		overtaken:    counter("overtaken_writes_total", "Writes that were sent again with a later version, since the key had one from a node whose clock is ahead."),
 		repairs:      counter("read_repairs_total", "Reads that found stale replicas and repaired them."),
-		hedged:       counter("hedged_reads_total", "Reads for which one more replica was asked because another was late."),
+		hedged:       counter("hedged_reads_total", "Hedged reads: reads that asked one more replica because another was late."),
 	}
 	reg.MustRegister(m.requests)
 	for op := range admission.Kinds {
@@ -221,16 +221,16 @@ func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
 	m := &roundMetrics{
 		requests: prometheus.NewCounterVec(opts("requests_total", "Writes in conditional namespaces, by outcome."), []string{"outcome"}),
 		count: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Namespace: "kvasir", Subsystem: "conditional", Name: "rounds", Help: "Rounds that writes of a key needed. More than 1 means that other nodes wrote the key at the same time.",
+			Namespace: "kvasir", Subsystem: "conditional", Name: "rounds", Help: "Consensus rounds that writes of a key needed. More than 1 means that other nodes wrote the key at the same time.",
 			Buckets: []float64{1, 2, 3, 5, 10, 20, 50},
 		}),
-		refusals:      prometheus.NewCounterVec(opts("refusals_total", "Rounds that had to begin again, by reason: promise (another round was ahead), epoch (the topology changed), chain (a round without a prepare was in vain) or stale_rows (this node lacked rows of a partition)."), []string{"why"}),
+		refusals:      prometheus.NewCounterVec(opts("refusals_total", "Consensus rounds that had to start again, by reason: promise (another round was ahead), epoch (the topology changed), chain (a round that skipped the prepare phase failed) or stale_rows (this node lacked rows of a partition)."), []string{"why"}),
 		settled:       prometheus.NewCounterVec(opts("settled_total", "Keys that were written again because no majority of the replicas had the same record, by who noticed: get or repair."), []string{"by"}),
 		transactions:  prometheus.NewCounterVec(opts("transactions_total", "Attempts of transactions, by outcome."), []string{"outcome"}),
-		ended:         prometheus.NewCounterVec(opts("locks_ended_total", "Locks of transactions that another request had to end, by how: carried_out or removed."), []string{"how"}),
-		large:         prometheus.NewCounter(opts("large_programs_total", "Commands, scripts and transactions that were too large for a round, and have run while their partition was locked.")),
-		chained:       prometheus.NewCounter(opts("chained_rounds_total", "Rounds that have needed no prepare before their accept, because they followed one of the same node.")),
-		failedFlushes: prometheus.NewCounter(opts("failed_flushes_total", "Attempts in the background to store the rows of a partition's head that have failed. The head keeps the rows.")),
+		ended:         prometheus.NewCounterVec(opts("locks_ended_total", "Locks of transactions that another request had to resolve, by result: carried_out or removed."), []string{"how"}),
+		large:         prometheus.NewCounter(opts("large_programs_total", "Commands, scripts and transactions that were too large for one consensus round, and ran while their partition was locked.")),
+		chained:       prometheus.NewCounter(opts("chained_rounds_total", "Consensus rounds that skipped the prepare phase, because they followed a round of the same node.")),
+		failedFlushes: prometheus.NewCounter(opts("failed_flushes_total", "Failed background attempts to store the rows that a partition's head record holds. The head record keeps the rows.")),
 	}
 	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes, m.large, m.chained)
 	return m

@@ -217,7 +217,7 @@ func (q *commitRequest) group() (keys [][]byte, _ error) {
 		earlier, why := q.GetOperations()[q.operations[at]], "a transaction writes a key only once"
 		switch {
 		case !earlier.GetCheck() && op.GetCheck():
-			why = "all conditions are judged before anything is written, so put the check first"
+			why = "all conditions are evaluated before anything is written, so put the check first"
 		case earlier.GetCheck() && (op.GetCheck() || op.GetCondition() != nil):
 			why = "a key can have only one condition"
 		case earlier.GetCheck() && earlier.GetCondition() != nil:

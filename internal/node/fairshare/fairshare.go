@@ -50,7 +50,7 @@ func New(tasks *background.Tasks, metrics prometheus.Registerer) *Window {
 	w := &Window{tasks: tasks, Queue: fairqueue.New[uint32](fairqueue.Config{Capacity: maxCapacity, Floor: floor, Reserve: maxCapacity, Burst: 2 * floor})}
 	w.control.init(w.Queue)
 	metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "kvasir", Subsystem: "coordinator", Name: "window", Help: "Keys that the namespaces may have under way together before the busiest one waits; 0 while only one is in use.",
+		Namespace: "kvasir", Subsystem: "coordinator", Name: "window", Help: "Keys that all namespaces together may have in flight before the busiest namespace has to wait; 0 while only one namespace is in use.",
 	}, func() float64 {
 		if !w.Active() {
 			return 0

@@ -74,7 +74,7 @@ func (t resumeToken) encode() []byte {
 }
 
 func decodeToken(b []byte) (resumeToken, error) {
-	bad := kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the token is damaged, or is no token of a watch: begin again without it").With("field", "token")
+	bad := kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "the token is damaged, or is not the resume token of a watch: begin again without it").With("field", "token")
 	end := len(b) - 4
 	if end < 17 || b[0] != tokenFormat || crc32.ChecksumIEEE(b[:end]) != binary.BigEndian.Uint32(b[end:]) {
 		return resumeToken{}, bad

@@ -89,18 +89,18 @@ func (s *Service) register(with prometheus.Registerer) {
 		})
 		return age
 	}
-	s.metrics.readFirst = prometheus.NewCounter(prometheus.CounterOpts(opts("read_first_total", "Keys that were read before a change was sent, because too few logs had it.")))
-	s.metrics.lists = prometheus.NewCounterVec(prometheus.CounterOpts(opts("lists_total", "Lists of all present records that watches began, by cause.")), []string{"why"})
+	s.metrics.readFirst = prometheus.NewCounter(prometheus.CounterOpts(opts("read_first_total", "Keys that had to be read before a change was delivered to a watch, because too few replicas had the change in their logs.")))
+	s.metrics.lists = prometheus.NewCounterVec(prometheus.CounterOpts(opts("lists_total", "Times that a watch began to list all current records, by cause.")), []string{"why"})
 	for _, why := range []string{"asked", "log_too_short", "replaced", "incomplete"} {
 		s.metrics.lists.WithLabelValues(why)
 	}
 	with.MustRegister(s.metrics.readFirst, s.metrics.lists,
 		gauge("watches", "Watches that the node serves.", func() float64 { return float64(s.watching()) }),
 		gauge("lag_seconds", "Age of the watermark of the slowest watch.", func() float64 { return oldest(func(*watch) bool { return true }).Seconds() }),
-		gauge("watermark_age_seconds", "Age of the oldest watermark that stands because replicas are missing, or 0.", func() float64 {
+		gauge("watermark_age_seconds", "Age of the oldest watermark that is stalled because replicas are missing, or 0.", func() float64 {
 			return oldest(func(w *watch) bool { return w.status.Stalled != "" }).Seconds()
 		}),
-		gauge("margin_seconds", "Time until the slowest watch falls out of its log by age, if it stands still.", s.margin),
+		gauge("margin_seconds", "Time until the feed deletes changes that the slowest watch still needs, if that watch makes no progress.", s.margin),
 	)
 }
 

@@ -100,13 +100,13 @@ func NewFiller(cfg FillerConfig) *Filler {
 		cfg:      cfg,
 		throttle: newThrottle(cfg.BytesPerSecond, cfg.CommitDelay, cfg.Store.Disk.CommitDelay),
 		streams:  newStreamLimit(cfg.Cores, cfg.Pacer),
-		records:  counter("records_total", "Records that a node was filled with."),
-		bytes:    counter("bytes_total", "Bytes of the records that a node was filled with."),
+		records:  counter("records_total", "Records that this node received to fill new replicas."),
+		bytes:    counter("bytes_total", "Bytes of the records that this node received to fill new replicas."),
 	}
 	f.opened = make(chan struct{}, 1)
 	f.mu.applied = map[uint64]uint64{}
 	cfg.Metrics.MustRegister(f.records, f.bytes, prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "kvasir", Subsystem: "fill", Name: "pace_bytes_per_second", Help: "Bytes a second with which a node is filled at most.",
+		Namespace: "kvasir", Subsystem: "fill", Name: "pace_bytes_per_second", Help: "Current limit on the rate at which this node receives data to fill new replicas, in bytes per second.",
 	}, f.throttle.bytesPerSecond))
 	return f
 }

@@ -70,7 +70,7 @@ func New(cfg Config) *Monitor {
 	gauge := func(name, help string, value func() float64) {
 		cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "kvasir", Subsystem: "partition", Name: name, Help: help}, value))
 	}
-	gauge("largest_bytes", "Bytes of keys and records of the largest partition on this node, about.", func() float64 {
+	gauge("largest_bytes", "Approximate bytes of keys and records of the largest partition on this node.", func() float64 {
 		if all := m.Largest(); len(all) > 0 {
 			return float64(all[0].Bytes)
 		}

@@ -72,7 +72,7 @@ func (f *frame) placeRow(w *storage.Write, row *changelog.Row) error {
 		return nil
 	case !w.IfNew && !mutant.On("feed-refuse"):
 		f.refusedClosed.Add(1)
-		e := kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "%s has told watches of all writes up to %s, and this one has %s",
+		e := kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "%s has delivered all writes up to %s to watches, and this one has %s",
 			f.topology.NodeName(f.cfg.Self), closed, row.Time)
 		e.Promise = uint64(closed)
 		return e

@@ -60,7 +60,7 @@ func NewService(leases *Leases, copies *handoff.CopyCompleter, snapshots *snapsh
 	s := &Service{
 		cfg: &leases.cfg, leases: leases, copies: copies, snapshots: snapshots, readWhole: readWhole, admit: semaphore.NewWeighted(maxReports),
 		reports: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Namespace: "kvasir", Subsystem: "report", Name: "requests_total", Help: "Reports that this node answered, by what became of them.",
+			Namespace: "kvasir", Subsystem: "report", Name: "requests_total", Help: "Reports that this node answered, by outcome.",
 		}, []string{"result"}),
 		scanned: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "kvasir", Subsystem: "report", Name: "records_scanned_total", Help: "Records that reports have read.",
@@ -205,9 +205,9 @@ func (s *Service) notInSync(t *topology.Topology, ns *topology.Namespace, c topo
 	if c.State == topology.InSync {
 		why = "has no lease: " + s.leases.problem()
 	}
-	behind, remedy := "it is not known of any moment that all acknowledged by then is in it", "wait until it is in sync (kvctl reporting status)"
+	behind, remedy := "it is not known how far behind it is", "wait until it is in sync (kvctl reporting status)"
 	if p.Known {
-		behind = fmt.Sprintf("all is in it that was acknowledged %s ago", p.Behind.Round(time.Millisecond))
+		behind = fmt.Sprintf("it has all writes that were acknowledged more than %s ago", p.Behind.Round(time.Millisecond))
 		remedy += fmt.Sprintf(", or allow --max-staleness (%s were allowed)", maxStaleness)
 	}
 	return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotInSync, "the copy of vnode %d of namespace %s on %s %s, and %s: %s", p.Vnode, ns.Name, s.cfg.Name, why, behind, remedy).

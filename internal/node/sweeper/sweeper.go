@@ -66,7 +66,7 @@ type Sweeper struct {
 func New(cfg Config) *Sweeper {
 	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
 	s := &Sweeper{cfg: cfg, swept: prometheus.NewCounter(prometheus.CounterOpts{
-		Namespace: "kvasir", Subsystem: "partition", Name: "swept_pages_total", Help: "Pages that were deleted after their collections.",
+		Namespace: "kvasir", Subsystem: "partition", Name: "swept_pages_total", Help: "Pages of deleted collections that were removed in the background.",
 	})}
 	cfg.Metrics.MustRegister(s.swept)
 	return s

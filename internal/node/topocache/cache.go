@@ -441,9 +441,9 @@ func (c *contact) LogChanges(now time.Time, logger *slog.Logger) {
 	heard := time.Unix(0, c.lastMessage.Load())
 	switch silent := now.Sub(heard) >= silenceTimeout; {
 	case silent && !c.lost:
-		logger.Warn("no orchestrator answers: this node continues with the rights that it knew then", "since", heard.UTC().Format(time.RFC3339))
+		logger.Warn("no orchestrator answers: this node continues with the permissions that it last knew", "since", heard.UTC().Format(time.RFC3339))
 	case !silent && c.lost:
-		logger.Info("orchestrators can be reached again: this node knows the present rights")
+		logger.Info("orchestrators can be reached again: this node knows the current permissions")
 	default:
 		return
 	}

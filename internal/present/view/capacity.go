@@ -109,7 +109,7 @@ func (v *Capacity) addSignals(t *topology.Topology) []display.Object {
 	})
 }
 
-const noRules = "the setting auto_scaling_group is not set, so only people change the number of nodes; " +
+const noRules = "the setting auto_scaling_group is not set, so the cluster is not scaled automatically; " +
 	"set it with: kvctl config set -f rules.yaml"
 
 func (v *Capacity) WriteStatus(w io.Writer) {
@@ -119,7 +119,7 @@ func (v *Capacity) WriteStatus(w io.Writer) {
 	}
 	provisioner := v.GetProvisioner()
 	if provisioner == "recommend" {
-		provisioner = "recommend: only people launch and stop nodes"
+		provisioner = "recommend: nodes are not launched or stopped automatically"
 	}
 	display.Fields(w, "rules", capacity.Rules(v.Rules).String(), "provisioner", provisioner, "nodes wanted", fmt.Sprint(v.GetDesired()),
 		"last scale-up", display.TextOr(display.OptionalTime(v.GetScaledUpMs()), "never"), "last scale-down", display.TextOr(display.OptionalTime(v.GetScaledDownMs()), "never"))

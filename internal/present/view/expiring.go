@@ -48,7 +48,7 @@ func (e expiringDoc) String() string {
 	if e.expires <= uint64(time.Now().UnixMilli()) {
 		verb = "expired"
 	}
-	return fmt.Sprintf("a %s of user %s %s at %s: after that, programs cannot connect with it. Make another one with %s %s",
+	return fmt.Sprintf("a %s of user %s %s at %s: after that, applications cannot connect with it. Make another one with %s %s",
 		e.By, e.User, verb, display.LocalTime(e.expires), how, display.Quoted([]byte(e.User)))
 }
 
@@ -77,7 +77,7 @@ func (v *Cluster) expiringProcesses() (out []expiringProcessDoc) {
 
 func (e expiringProcessDoc) String() string {
 	if e.Authority {
-		return fmt.Sprintf("the certificate authority of %s expires at %s: after that, new connections fail. Replace the authority and its certificates",
+		return fmt.Sprintf("the certificate authority of %s expires at %s: after that, new connections fail. Replace the CA and its certificates",
 			e.Process, display.LocalTime(e.expires))
 	}
 	return fmt.Sprintf("the certificate of %s expires at %s: after that, new connections fail. Renew it with kvctl tls issue node",

@@ -29,7 +29,7 @@ func namespaceName(t *topology.Topology, id uint32) string {
 }
 
 // hiddenKey stands for a key that a node has left out.
-const hiddenKey = "(no right to read)"
+const hiddenKey = "(no permission to read)"
 
 // partialKeyText shows a key of some length, of which a node has reported the beginning, or nothing.
 func partialKeyText(key []byte, bytes uint32) string {

@@ -80,9 +80,9 @@ func (v *Cluster) largePartitions() (out []largePartitionDoc) {
 }
 
 func (d largePartitionDoc) String() string {
-	state := "will take no more records at"
+	state := "will refuse new records at"
 	if d.SizeBytes >= d.LimitBytes {
-		state = "takes no more records, since the limit is"
+		state = "refuses new records, because the limit is"
 	}
 	return fmt.Sprintf("a partition of namespace %s has %s, and %s %s: see kvctl namespace partitions", d.Namespace, display.SizeText(d.SizeBytes), state, display.SizeText(d.LimitBytes))
 }

@@ -115,7 +115,7 @@ func (g slowGroup) explain(t *topology.Topology) string {
 	client = cmp.Or(client, "its client")
 	switch g.cause {
 	case slowlog.Program:
-		return fmt.Sprintf("%s on key %s of namespace %s runs for long, and holds up its key or partition: let %s do less in one command",
+		return fmt.Sprintf("%s on key %s of namespace %s runs for a long time, and holds up its key or partition: let %s do less in one command",
 			g.commonest(SlowRequest.commandText), key, name, client)
 	case slowlog.Key:
 		if others := slices.DeleteFunc(slices.Clone(g.requests), func(r SlowRequest) bool { return r.keyText() == key }); 2*len(others) > len(g.requests) {
@@ -140,7 +140,7 @@ func (g slowGroup) explain(t *topology.Topology) string {
 		}
 		return fmt.Sprintf("requests wait for replica %s, which is far away or busy: see kvctl node status %[1]s", node)
 	}
-	return fmt.Sprintf("%s in namespace %s is slow without waiting for anything: it may use many keys, or the nodes lack processors; see kvctl top", g.commonest(SlowRequest.commandText), name)
+	return fmt.Sprintf("%s in namespace %s is slow without waiting for anything: it may use many keys, or the nodes lack CPU; see kvctl top", g.commonest(SlowRequest.commandText), name)
 }
 
 // maxExplained bounds the explanations.

@@ -14,7 +14,7 @@ func TestOrderOfCauses(t *testing.T) {
 	for cause, micros := range map[string]uint64{"unknown": 900_000, "share": 300_000, "processor": 300_000, "lock": 500_000, "program": 100_000} {
 		requests = append(requests, SlowRequest{SlowRequest: &adminv1.SlowRequest{Command: "EVAL", TookUs: micros, SpentUs: map[string]uint64{cause: micros}}})
 	}
-	got, want := ReportSlow(&topology.Topology{}, requests, 0).Causes, []string{"runs for long", "more work than they can do", "wait for transactions", "without waiting"}
+	got, want := ReportSlow(&topology.Topology{}, requests, 0).Causes, []string{"runs for a long time", "more work than they can do", "wait for transactions", "without waiting"}
 	for i := range want {
 		if len(got) != len(want) || !strings.Contains(got[i], want[i]) {
 			t.Fatalf("got %q, want %q", got, want)

@@ -170,7 +170,7 @@ func (x *execution) runProgram() (err error) {
 		}
 		*reply, err = x.do(&call{Command: cmd, args: p.Commands[i], resp3: p.RESP3}, *reply)
 		if p.ShortReply && len(*reply) > SmallBytes {
-			return refusal("the replies have more than %d MiB together: nothing was written; ask for less, or use a client of Redis", SmallBytes>>20)
+			return refusal("the replies have more than %d MiB together: nothing was written; ask for less, or use a Redis client", SmallBytes>>20)
 		}
 	}
 	return err

@@ -64,7 +64,7 @@ func keys(c *call) any {
 			count++
 		}
 		if !c.Limits.makeRoom(len(found.b)) {
-			collection.Fail(Exceeded{Refusal(fmt.Sprintf("the node has no room for a reply of more than %d MiB of keys: use SCAN, or raise the limit with kvctl config set %s",
+			collection.Fail(Exceeded{Refusal(fmt.Sprintf("the node has no memory for a reply of more than %d MiB of keys: use SCAN, or raise the limit with kvctl config set %s",
 				c.Limits.Bytes>>20, topology.KeyMaxCommandBytes))})
 		}
 		return true

@@ -93,7 +93,7 @@ func (r *reader) bytes() []byte {
 	if max(stored, size) > MaxStringBytes {
 		_, err := io.CopyN(io.Discard, r, int64(min(stored, 1<<62)))
 		r.check(err)
-		r.piece.Lacks = fmt.Sprintf("it has a text of %d bytes, and no cluster takes more than 16 MiB", size)
+		r.piece.Lacks = fmt.Sprintf("it has a string of %d bytes, and no cluster accepts more than 16 MiB", size)
 		return nil
 	}
 	if first == 0xc3 {
@@ -126,14 +126,14 @@ func (r *reader) expand(packed []byte, size int) []byte {
 		}
 		from := len(out) - (control&31)<<8 - int(in.take(1)[0]) - 1
 		if from < 0 {
-			r.damaged("a compressed text refers to bytes before its beginning")
+			r.damaged("a compressed string refers to bytes before its beginning")
 		}
 		for i := range n + 2 { // the copy may overlap its source
 			out = append(out, out[from+i])
 		}
 	}
 	if len(out) != size {
-		r.damaged("a compressed text has another length than it says")
+		r.damaged("a compressed string has another length than it says")
 	}
 	return out
 }

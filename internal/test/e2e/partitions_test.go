@@ -31,9 +31,9 @@ kvctl put -n shop bob/1 small
 for i in 1 2 3; do head -c 500000 /dev/zero | kvctl put -n shop ann/$i -; done
 says '^ann/ .* 1.4 MiB' kvctl namespace partitions
 kvctl config set max_partition_bytes 2MiB
-says 'will take no more records at 2' kvctl health
+says 'will refuse new records at 2' kvctl health
 kvctl config set max_partition_bytes 1MiB
-says 'takes no more records' kvctl health
+says 'refuses new records' kvctl health
 says 'has reached its limit' kvctl put -n shop ann/4 v
 kvctl put -n shop bob/2 fits
 kvctl del -n shop ann/1

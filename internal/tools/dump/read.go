@@ -137,7 +137,7 @@ func MembersOf(kind string, reply any) []Member {
 	return slices.Collect(slices.Chunk(words(reply), widths[kind]))
 }
 
-const shifted = " has changed while it was read, so only its beginning is there: pause the programs that use it, and try again"
+const shifted = " has changed while it was read, so only its beginning is there: pause the applications that use it, and try again"
 
 // HasShifted reports whether the members were refused because their ranks have changed.
 func HasShifted(r Refusal) bool { return strings.HasSuffix(string(r), shifted) }

@@ -13,10 +13,10 @@ import (
 // AuditSettings are the settings of a process for its audit log.
 type AuditSettings struct {
 	// File is the path of the log. If it is relative, it begins in the data directory. If it is empty, there is no log.
-	File string `yaml:"file" empty:"none" help:"audit log: who changed the cluster, logged in or was refused something; in data_dir unless the path is absolute; empty: none"`
+	File string `yaml:"file" empty:"none" help:"audit log: who changed the cluster, logged in or was refused; in data_dir unless the path is absolute; empty: none"`
 	// FileBytes is the size of a file, rounded up to whole MiB, and Files the number of files.
 	FileBytes int64 `yaml:"file_bytes" help:"size at which the audit log continues in a new file"`
-	Files     int   `yaml:"files" help:"how many files of the audit log are kept, with the present one"`
+	Files     int   `yaml:"files" help:"how many files of the audit log are kept, including the current one"`
 	// Keys is on or off.
 	Keys string `yaml:"keys" onoff:"true" help:"on: for namespaces whose reads or writes are audited, the log has a line for each request, with its keys; off: it counts equal requests"`
 }

@@ -176,7 +176,7 @@ func cutLastLine(file *os.File) error {
 		return nil
 	}
 	if n := min(len(part), len(lineStart)); string(part[:n]) != lineStart[:n] {
-		return fmt.Errorf("%s is no audit log: name another file", file.Name())
+		return fmt.Errorf("%s is not an audit log: name another file", file.Name())
 	}
 	return file.Truncate(size - int64(len(part)))
 }

@@ -121,7 +121,7 @@ type expiryMetric struct {
 
 func newExpiryMetric(g *Guard) expiryMetric {
 	return expiryMetric{g, prometheus.NewDesc("kvasir_access_expiry_timestamp_seconds",
-		"When a certificate or token expires that is in use, in seconds since 1970, if that is soon.", []string{"user", "by"}, nil)}
+		"When a certificate or token that is in use expires, in seconds since 1970. Reported only if that is soon.", []string{"user", "by"}, nil)}
 }
 
 // Describe implements prometheus.Collector.

@@ -60,7 +60,7 @@ type Guard struct {
 // New returns a guard.
 func New(cfg Config) *Guard {
 	g := &Guard{cfg: cfg, passwords: secure.NewPasswords(), refused: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: "kvasir", Subsystem: "access", Name: "refused_total", Help: "Calls that were refused because of who made them, by reason.",
+		Namespace: "kvasir", Subsystem: "access", Name: "refused_total", Help: "Calls that access control refused, by reason.",
 	}, []string{"reason"})}
 	g.warnMode.init(cfg.Logger)
 	g.mu.streams, g.mu.visitors = map[*openStream]struct{}{}, map[context.Context]*Caller{}

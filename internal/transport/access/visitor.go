@@ -42,7 +42,7 @@ func (v Visitor) May(namespace string, want topology.Rights) error {
 		return nil
 	case v.unknown:
 		return kverror.Errorf(codes.Unauthenticated, kverror.ReasonNotKnown,
-			"the cluster checks rights, but this port does not ask who you are: run kvctl console, or set admin_tls to on")
+			"the cluster checks permissions, but this port does not ask who you are: run kvctl console, or set admin_tls to on")
 	case want == 0:
 		return v.caller.allowed(t, need{callers: knownUsers}, "")
 	default:

@@ -49,7 +49,7 @@ func (l *warnMode) init(logger *slog.Logger) {
 	l.logger = logger
 	l.counted = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "kvasir", Subsystem: "access", Name: "would_refuse_total",
-		Help: "Calls that were let through and will be refused once access is on, by user and missing right. Right process: only nodes and orchestrators may make the call.",
+		Help: "Calls that were allowed, but will be refused once access is on, by user and missing permission (label right). The value process means that only nodes and orchestrators may make the call.",
 	}, []string{"user", "right"})
 	l.mu.users = map[string]bool{}
 }

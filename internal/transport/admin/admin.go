@@ -250,7 +250,7 @@ func RegisterTLS(reg prometheus.Registerer, s *secure.TLS) {
 		"authority":   func() time.Time { _, t := s.Expiry(); return t },
 	} {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "kvasir_tls_expiry_timestamp_seconds", Help: "When the process's TLS certificate and its authority expire, in seconds since 1970.",
+			Name: "kvasir_tls_expiry_timestamp_seconds", Help: "When the process's TLS certificate and its certificate authority (CA) expire, in seconds since 1970.",
 			ConstLabels: prometheus.Labels{"of": of},
 		}, func() float64 { return float64(end().Unix()) }))
 	}

@@ -41,7 +41,7 @@ const (
 )
 
 // ErrNone is returned if there is no authority in a directory.
-var ErrNone = errors.New("no authority")
+var ErrNone = errors.New("no certificate authority (CA)")
 
 // Authority signs the certificates of one cluster.
 type Authority struct {
@@ -90,7 +90,7 @@ func Create(dir, cluster string) (*Authority, error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("cannot create the directory of the authority: %w", err)
+		return nil, fmt.Errorf("cannot create the directory of the certificate authority (CA): %w", err)
 	}
 	// The key comes first: another Create at the same time then fails before it has written anything.
 	if err := writeNew(filepath.Join(dir, keyFile), private, 0o600); err != nil {
@@ -104,9 +104,9 @@ func Create(dir, cluster string) (*Authority, error) {
 
 func errExists(dir string, err error) error {
 	if err != nil && !errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("cannot create an authority: %w", err)
+		return fmt.Errorf("cannot create a certificate authority (CA): %w", err)
 	}
-	return fmt.Errorf("there is already an authority in %s, which is never replaced: %w", dir, fs.ErrExist)
+	return fmt.Errorf("there is already a certificate authority (CA) in %s, which is never replaced: %w", dir, fs.ErrExist)
 }
 
 // Open returns the authority in a directory, or an error that matches ErrNone. Authorities that other programs have made
@@ -117,11 +117,11 @@ func Open(dir string) (*Authority, error) {
 		return nil, fmt.Errorf("there is %w in %s", ErrNone, dir)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the authority: %w", err)
+		return nil, fmt.Errorf("cannot read the certificate authority (CA): %w", err)
 	}
 	private, err := os.ReadFile(filepath.Join(dir, keyFile))
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the key of the authority: %w", err)
+		return nil, fmt.Errorf("cannot read the key of the certificate authority (CA): %w", err)
 	}
 	a := &Authority{dir: dir, Cluster: DefaultCluster, trusted: trusted}
 	for _, der := range certificatesIn(trusted) {

@@ -72,7 +72,7 @@ func (a *Authority) Issue(kind Kind, name string, hosts []string, valid time.Dur
 	}
 	now := time.Now()
 	if !now.Before(a.Expires) {
-		return nil, fmt.Errorf("the authority expired on %s: create another one in a new directory", a.Expires.UTC().Format(time.DateOnly))
+		return nil, fmt.Errorf("the certificate authority (CA) expired on %s: create another one in a new directory", a.Expires.UTC().Format(time.DateOnly))
 	}
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{{Scheme: "spiffe", Host: a.Cluster, Path: "/" + string(kind) + "/" + name}},
@@ -190,13 +190,13 @@ func addHosts(template *x509.Certificate, hosts []string) error {
 		ip := net.ParseIP(strings.Trim(host, "[]"))
 		switch {
 		case ip != nil && ip.IsUnspecified():
-			return fmt.Errorf("%s is no address that others can reach", host)
+			return fmt.Errorf("%s is not an address that others can reach", host)
 		case ip != nil:
 			if !slices.ContainsFunc(template.IPAddresses, ip.Equal) {
 				template.IPAddresses = append(template.IPAddresses, ip)
 			}
 		case host == "" || strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`:/@\,`, r) }):
-			return fmt.Errorf("%q is no host: want a name or an address without a port, such as kv1 or 10.0.0.11", host)
+			return fmt.Errorf("%q is not a host: want a name or an address without a port, such as kv1 or 10.0.0.11", host)
 		case !slices.Contains(template.DNSNames, host):
 			template.DNSNames = append(template.DNSNames, host)
 		}

@@ -344,7 +344,7 @@ func (r *ReadAhead) Done() {
 }
 
 func errNoRoom(bytes int) *kverror.Error {
-	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "too many replies wait for clients to read them: there is no room for one of %d KiB", bytes>>10).RetryIn(50 * time.Millisecond)
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "too many replies wait for clients to read them: there is no memory for one of %d KiB", bytes>>10).RetryIn(50 * time.Millisecond)
 }
 
 // readTimeout returns how long the caller may read nothing.

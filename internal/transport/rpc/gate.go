@@ -92,13 +92,13 @@ func (g *gate) admit(ctx context.Context, size int64) (leave func(), _ error) {
 	g.once.Do(func() { g.room = semaphore.NewWeighted(bytes) })
 	defer g.waiting.Add(-1)
 	if g.waiting.Add(1) > gateQueue {
-		return nil, g.full(gateQueue, "%d large values already wait for room", gateQueue)
+		return nil, g.full(gateQueue, "%d large values already wait for memory", gateQueue)
 	}
 	wait := patienceOf(ctx)
 	short, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	if g.room.Acquire(short, size) != nil {
-		return nil, g.full(bytes, "it receives at most %d MiB of large values at once, and had no room within %s", bytes>>20, wait.Round(time.Millisecond))
+		return nil, g.full(bytes, "it receives at most %d MiB of large values at once, and had no memory free within %s", bytes>>20, wait.Round(time.Millisecond))
 	}
 	memlimit.Await(int(size))
 	g.count(1, size)

@@ -54,7 +54,7 @@ func (p Process) Restart(ctx context.Context, r *adminv1.RestartRequest) (*admin
 		return nil, refuse(kverror.ReasonNotReady, "%s does not serve: %s", p.Name, err)
 	}
 	if err := p.BeginRestart(ctx, p.Topology().Version); err != nil {
-		return nil, refuse(kverror.ReasonCannotRestart, "%s goes on, as it could not start again: %s", p.Name, err)
+		return nil, refuse(kverror.ReasonCannotRestart, "%s keeps running, because it could not start again: %s", p.Name, err)
 	}
 	return &adminv1.RestartResponse{}, nil
 }

@@ -90,7 +90,7 @@ func CheckAddress(address string, reachable bool) error {
 		return fmt.Errorf("%q: want a port of 1 to 65535", address)
 	}
 	if ip := net.ParseIP(host); reachable && (host == "" || ip != nil && ip.IsUnspecified()) {
-		return fmt.Errorf("%q is no address that others can reach: name a host", address)
+		return fmt.Errorf("%q is not an address that others can reach: name a host", address)
 	}
 	return nil
 }
@@ -223,7 +223,7 @@ func (t Transport) NewServer(more ...grpc.ServerOption) *grpc.Server {
 func (t Transport) NewConn(address string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	if t.Login != (secure.Login{}) {
 		if !cmp.Or(t.Security, &secure.TLS{}).Encrypts() {
-			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s would get the token or password in plain text: use TLS, with the cluster's authority at least", address)
+			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s would get the token or password in plain text: use TLS, with at least the cluster's certificate authority (CA)", address)
 		}
 		more = append(more, grpc.WithPerRPCCredentials(t.Login))
 	}

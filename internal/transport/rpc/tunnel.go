@@ -116,7 +116,7 @@ func (s *Tunnel) enter(ctx context.Context) (leave func(), _ error) {
 	if s.waiting.Add(1) <= tunnelQueue && s.room.Acquire(ctx, 1) == nil {
 		return leave, nil
 	}
-	return nil, kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "this node leads as many clients to other processes as it can (%d)", maxTunnels).With("limit", maxTunnels).RetryIn(time.Second)
+	return nil, kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "this node forwards as many clients to other processes as it can (%d)", maxTunnels).With("limit", maxTunnels).RetryIn(time.Second)
 }
 
 func (s *Tunnel) connect(ctx context.Context, address string) (net.Conn, error) {
@@ -196,7 +196,7 @@ func (t Transport) try(ctx context.Context, address string, ways []string) (net.
 		case e.Reason == kverror.ReasonNoWay:
 			through = &kverror.ConnectError{Sentence: e.Message, Cause: err}
 		case e.Code == codes.Unimplemented:
-			other = &kverror.ConnectError{Sentence: fmt.Sprintf("%s cannot be reached from here, and %s leads nobody there: it is an orchestrator", address, ways[i]), Cause: err}
+			other = &kverror.ConnectError{Sentence: fmt.Sprintf("%s cannot be reached from here, and %s does not forward connections: it is an orchestrator", address, ways[i]), Cause: err}
 		default:
 			other = &kverror.ConnectError{Sentence: e.Message, Cause: err}
 		}

@@ -55,7 +55,7 @@ func (s *TLS) certificateCause(peer string, err *tls.CertificateVerificationErro
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		switch c := invalid.Cert; {
 		case !c.Equal(leaf):
-			return fmt.Sprintf("%s shows a certificate whose authority, %s, is valid from %s to %s only: renew the authority", peer, c.Subject, day(c.NotBefore), day(c.NotAfter))
+			return fmt.Sprintf("%s shows a certificate whose certificate authority (CA), %s, is valid from %s to %s only: renew the CA", peer, c.Subject, day(c.NotBefore), day(c.NotAfter))
 		case time.Now().Before(c.NotBefore):
 			return fmt.Sprintf("%s shows a certificate that is not valid before %s: check the clocks of both machines", peer, day(c.NotBefore))
 		default:
@@ -66,7 +66,7 @@ func (s *TLS) certificateCause(peer string, err *tls.CertificateVerificationErro
 	case errors.As(err, &name):
 		return fmt.Sprintf("%s shows a certificate that is not for %s but for %s: use an address that it is for, or issue one for this address", peer, name.Host, namesOf(leaf))
 	case errors.As(err, &unknown):
-		return fmt.Sprintf("%s shows a certificate of an authority that this process does not trust, %s: add that authority to %s, or use a certificate of a trusted one", peer, leaf.Issuer, s.authorityFile())
+		return fmt.Sprintf("%s shows a certificate from a certificate authority (CA) that this process does not trust, %s: add that CA to %s, or use a certificate from a trusted CA", peer, leaf.Issuer, s.authorityFile())
 	}
 	return fmt.Sprintf("%s shows a certificate that cannot be used: %v", peer, err.Err)
 }
@@ -87,7 +87,7 @@ func (s *TLS) refusalCause(peer, alert string) string {
 	if err := id.check(time.Now(), s.addresses); err != nil {
 		return fmt.Sprintf("%s refuses the certificate of this process: %v", peer, err)
 	}
-	return fmt.Sprintf("%s refuses the certificate %s (%s): add its authority, %s, to the file of `tls.ca` there", peer, s.files.Cert, alert, id.chain[0].Issuer)
+	return fmt.Sprintf("%s refuses the certificate %s (%s): add its certificate authority (CA), %s, to the file of `tls.ca` there", peer, s.files.Cert, alert, id.chain[0].Issuer)
 }
 
 func (s *TLS) hasCertificate() bool {

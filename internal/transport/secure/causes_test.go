@@ -44,8 +44,8 @@ func TestRefusedHandshakesAreExplained(t *testing.T) {
 		{"the server's is for another name", files(good, authority), files(named, authority), "shows a certificate that is not for 127.0.0.1 but for node1.example", "is not for 127.0.0.1"},
 		{"the server's is for clients", files(good, authority), files(only(x509.ExtKeyUsageClientAuth), authority), "wrong extended key usage", "issue one whose extended key usage has serverAuth"},
 		{"the client's is for servers", files(only(x509.ExtKeyUsageServerAuth), authority), files(good, authority), "issue one whose extended key usage has clientAuth", "wrong extended key usage"},
-		{"the server's authority is another", files(good, authority), files(other.Issue(t), other), "does not trust, CN=other: add that authority to", "refuses the certificate"},
-		{"the client's authority is another", files(other.Issue(t), authority), files(good, authority), "refuses the certificate", "does not trust, CN=other: add that authority to"},
+		{"the server's authority is another", files(good, authority), files(other.Issue(t), other), "does not trust, CN=other: add that CA to", "refuses the certificate"},
+		{"the client's authority is another", files(other.Issue(t), authority), files(good, authority), "refuses the certificate", "does not trust, CN=other: add that CA to"},
 		{"the client has none", plain, files(good, authority), "wants TLS, and this process speaks plain text", "speaks plain text, and this process TLS"},
 		{"the server has none", files(good, authority), plain, "speaks plain text, and this process TLS", "speaks TLS, and this process has none"},
 	} {

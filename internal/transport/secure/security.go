@@ -192,7 +192,7 @@ func (s *TLS) remind(now time.Time) bool {
 	for _, c := range []struct {
 		what, file string
 		end        time.Time
-	}{{"certificate", s.files.Cert, certificate}, {"authority", s.files.CA, authority}} {
+	}{{"certificate", s.files.Cert, certificate}, {"certificate authority (CA)", s.files.CA, authority}} {
 		left := c.end.Sub(now)
 		switch {
 		case left > expiryNotice:

@@ -244,9 +244,9 @@ func TestBadRenewalKeepsTheCertificate(t *testing.T) {
 	}{
 		"only the key":   {func(f secure.TLSFiles) error { return os.WriteFile(f.Key, next.Key, 0o600) }, "does not go with"},
 		"an empty file":  {func(f secure.TLSFiles) error { return os.Truncate(f.Cert, 0) }, "is empty"},
-		"no file":        {func(f secure.TLSFiles) error { return os.Remove(f.CA) }, "cannot read the TLS authority"},
+		"no file":        {func(f secure.TLSFiles) error { return os.Remove(f.CA) }, "cannot read the TLS certificate authority (CA)"},
 		"half a file":    {func(f secure.TLSFiles) error { return os.Truncate(f.CA, 100) }, "holds no certificate"},
-		"no authority's": {func(f secure.TLSFiles) error { return os.WriteFile(f.CA, other.PEM, 0o600) }, "not signed by a valid authority"},
+		"no authority's": {func(f secure.TLSFiles) error { return os.WriteFile(f.CA, other.PEM, 0o600) }, "not signed by a valid certificate authority (CA)"},
 		"an expired one": {func(f secure.TLSFiles) error {
 			expired := authority.Issue(t, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })
 			pki.Replace(t, f, expired, authority)
@@ -312,8 +312,8 @@ func TestVerifyTLSFiles(t *testing.T) {
 		{"expired", authority.Issue(t, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), authority, "127.0.0.1:7400", "expired on"},
 		{"not yet valid", authority.Issue(t, func(c *x509.Certificate) { c.NotBefore = time.Now().Add(time.Hour) }), authority, "127.0.0.1:7400", "is not valid before"},
 		{"another key", mixed, authority, "127.0.0.1:7400", "does not go with the certificate"},
-		{"another authority", authority.Issue(t), other, "127.0.0.1:7400", "not signed by a valid authority"},
-		{"an expired authority", old.Issue(t), old, "127.0.0.1:7400", "not signed by a valid authority"},
+		{"another authority", authority.Issue(t), other, "127.0.0.1:7400", "not signed by a valid certificate authority (CA)"},
+		{"an expired authority", old.Issue(t), old, "127.0.0.1:7400", "not signed by a valid certificate authority (CA)"},
 		{"for servers only", authority.Issue(t, usage(x509.ExtKeyUsageServerAuth)), authority, "127.0.0.1:7400", "clientAuth"},
 		{"for clients only", authority.Issue(t, usage(x509.ExtKeyUsageClientAuth)), authority, "127.0.0.1:7400", "serverAuth"},
 		{"a client's own", authority.Issue(t, usage(x509.ExtKeyUsageClientAuth)), authority, "", ""},

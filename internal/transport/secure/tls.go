@@ -18,17 +18,17 @@ import (
 // need a certificate that the authority has signed.
 type TLSFiles struct {
 	Cert string `yaml:"cert" help:"PEM file with this process's certificate; read again when it changes"`
-	Key  string `yaml:"key" help:"PEM file with its key; read again when it changes"`
-	CA   string `yaml:"ca" help:"PEM file with the authority of all certificates, or several; read again when it changes"`
+	Key  string `yaml:"key" help:"PEM file with the certificate's key; read again when it changes"`
+	CA   string `yaml:"ca" help:"PEM file with the certificate authority (CA) that signs all certificates, or with several CAs; read again when it changes"`
 	// PeerCA is for nodes and orchestrators. If it is set, only certificates that it has signed are those of nodes and
 	// orchestrators. Otherwise the URI of a certificate says that.
-	PeerCA string `yaml:"peer_ca,omitempty" help:"PEM file with the authority that signs the certificates of nodes and orchestrators only; default: their URIs tell them from users"`
+	PeerCA string `yaml:"peer_ca,omitempty" help:"PEM file with a certificate authority (CA) that signs only the certificates of nodes and orchestrators; default: the URI in a certificate distinguishes them from users"`
 }
 
 // Check returns an error unless all files or none are named. PeerCA may be missing.
 func (f TLSFiles) Check() error {
 	if f != (TLSFiles{}) && (f.Cert == "" || f.Key == "" || f.CA == "") {
-		return errors.New("TLS needs a certificate, a key and an authority: name all three files or none")
+		return errors.New("TLS needs a certificate, a key and a certificate authority (CA): name all three files or none")
 	}
 	return nil
 }
@@ -83,7 +83,7 @@ func (f TLSFiles) read() (pemFiles, error) {
 	for _, file := range []struct {
 		what, path string
 		to         *string
-	}{{"certificate", f.Cert, &content.cert}, {"key", f.Key, &content.key}, {"authority", f.CA, &content.ca}, {"authority of processes", f.PeerCA, &content.peerCA}} {
+	}{{"certificate", f.Cert, &content.cert}, {"key", f.Key, &content.key}, {"certificate authority (CA)", f.CA, &content.ca}, {"certificate authority (CA) of nodes and orchestrators", f.PeerCA, &content.peerCA}} {
 		if file.path == "" {
 			continue
 		}
@@ -123,7 +123,7 @@ func (content pemFiles) parse(f TLSFiles) (*Identity, error) {
 		found []*x509.Certificate
 	}{{f.CA, id.authorities}, {f.PeerCA, id.processAuthorities}} {
 		if file.path != "" && len(file.found) == 0 {
-			return nil, fmt.Errorf("cannot read the TLS authority: %s holds no certificate", file.path)
+			return nil, fmt.Errorf("cannot read the TLS certificate authority (CA): %s holds no certificate", file.path)
 		}
 	}
 	id.config = &tls.Config{
@@ -192,7 +192,7 @@ func (id *Identity) check(now time.Time, addresses []string) error {
 	}
 	verify := func(usage x509.ExtKeyUsage) error { return id.verify(now, id.config.RootCAs, usage) }
 	if err := verify(x509.ExtKeyUsageAny); err != nil {
-		return fmt.Errorf("the TLS certificate %s is not signed by a valid authority of %s: %w", file, id.files.CA, err)
+		return fmt.Errorf("the TLS certificate %s is not signed by a valid certificate authority (CA) in %s: %w", file, id.files.CA, err)
 	}
 	if verify(x509.ExtKeyUsageClientAuth) != nil {
 		return fmt.Errorf("the TLS certificate %s may not be used by clients: issue one whose extended key usage has clientAuth", file)
@@ -227,7 +227,7 @@ func (id *Identity) notAProcess(now time.Time) string {
 		return ""
 	}
 	if id.verify(now, poolOf(id.processAuthorities), x509.ExtKeyUsageAny) != nil {
-		return fmt.Sprintf("its certificate %s is not signed by the authority of processes, %s: issue one that is", id.files.Cert, id.files.PeerCA)
+		return fmt.Sprintf("its certificate %s is not signed by the certificate authority (CA) of nodes and orchestrators, %s: issue one that is", id.files.Cert, id.files.PeerCA)
 	}
 	return ""
 }
