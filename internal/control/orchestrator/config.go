@@ -44,6 +44,8 @@ type Bootstrap struct {
 	// Administrator and AppTokenSHA256, unless they are "", give the cluster its first users.
 	Administrator  string `yaml:"administrator" help:"first user, who may do everything"`
 	AppTokenSHA256 string `yaml:"app_token_sha256" help:"SHA-256 hash, in hex, of a token for a first user named app, who may read and write namespace default and database 0"`
+	// PrometheusTokenSHA256, unless it is "", adds a user who has no permissions, and can therefore only read metrics.
+	PrometheusTokenSHA256 string `yaml:"prometheus_token_sha256" help:"SHA-256 hash, in hex, of a token for a first user named prometheus, who may only read metrics"`
 	// Access takes the place of Settings.Access, because its default depends on TLS: auto, off, warn or on. Default auto.
 	Access string `yaml:"access" onoff:"true" help:"whether users need permissions: off, on, or warn, which only logs what would be refused; auto: on if the orchestrator has TLS"`
 	// Settings are the first settings of the cluster. In files they are beside the keys above. Without

@@ -391,3 +391,17 @@ func TestTheAdministratorPrecedesTheRing(t *testing.T) {
 		t.Errorf("after %q, the application is %+v", steps, app)
 	}
 }
+
+func TestPrometheusHasATokenAndNoPermissions(t *testing.T) {
+	cfg := testConfig(1)
+	cfg.Bootstrap.FoundingNodes, cfg.Bootstrap.Administrator, cfg.Bootstrap.PrometheusTokenSHA256 = 1, "ann", strings.Repeat("cd", 32)
+	s, _ := settle(t, nil, &cfg)
+	s, _ = settle(t, registerNode(t, s, "node1", "a"), &cfg)
+	if u := s.Topology.Access.User("prometheus"); u == nil || len(u.Tokens) != 1 || len(u.Grants) != 0 {
+		t.Errorf("the user is %+v", u)
+	}
+	cfg.Bootstrap.PrometheusTokenSHA256 = "cd"
+	if err := cfg.Bootstrap.checkUsers(); err == nil {
+		t.Error("a short hash is accepted")
+	}
+}

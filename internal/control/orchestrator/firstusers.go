@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -11,19 +12,31 @@ import (
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
 
-const firstApp = "app"
+// The users that the bootstrap settings can add, besides the administrator.
+const (
+	firstApp       = "app"
+	prometheusUser = "prometheus"
+)
 
 func (b *Bootstrap) checkUsers() error {
-	hash, err := hex.DecodeString(b.AppTokenSHA256)
 	switch {
-	case b.Administrator == "" && b.AppTokenSHA256 == "":
+	case b.Administrator == "" && b.AppTokenSHA256 == "" && b.PrometheusTokenSHA256 == "":
 		return nil
 	case b.Administrator == "" || b.Administrator == firstApp:
 		return errors.New("administrator: want the name of a user other than app")
-	case err != nil || len(hash) != 0 && len(hash) != sha256.Size:
+	case b.Administrator == prometheusUser && b.PrometheusTokenSHA256 != "":
+		return errors.New("administrator: want the name of a user other than prometheus")
+	case !isHashOrEmpty(b.AppTokenSHA256):
 		return errors.New("app_token_sha256: want 64 hexadecimal digits")
+	case !isHashOrEmpty(b.PrometheusTokenSHA256):
+		return errors.New("prometheus_token_sha256: want 64 hexadecimal digits")
 	}
 	return topology.CheckName("administrator", b.Administrator)
+}
+
+func isHashOrEmpty(text string) bool {
+	hash, err := hex.DecodeString(text)
+	return err == nil && (len(hash) == 0 || len(hash) == sha256.Size)
 }
 
 // addAdministrator returns the command for that of the bootstrap settings. It precedes the ring, since somebody may have to ask why none forms.
@@ -37,7 +50,7 @@ func addAdministrator(s *clusterstate.State, b *Bootstrap, nowMillis int64) (*to
 	return cmd, nil
 }
 
-// settleUsers lets the command that forms the ring also add the application of the bootstrap settings, and make database 0 the home of
+// settleUsers lets the command that forms the ring also add the other users of the bootstrap settings, and make database 0 the home of
 // the users who are older than the namespaces. Without a home, an administrator's Redis clients would get the namespace default.
 func settleUsers(forming *topologyv1.Command, s *clusterstate.State, b *Bootstrap, nowMillis int64) error {
 	formed, _, err := s.Apply(forming)
@@ -45,7 +58,11 @@ func settleUsers(forming *topologyv1.Command, s *clusterstate.State, b *Bootstra
 		return err
 	}
 	t := formed.Topology
-	r := &adminv1.ChangeAccessRequest{Edits: appEdits(t, b)}
+	names := topology.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
+	r := &adminv1.ChangeAccessRequest{Edits: slices.Concat(
+		tokenUserEdits(t, firstApp, b.AppTokenSHA256, names...),
+		tokenUserEdits(t, prometheusUser, b.PrometheusTokenSHA256),
+	)}
 	for _, u := range t.Access.Users() {
 		if t.Settings.Database0 != "" && t.HomeID(u.Name) != 0 {
 			r.Edits = append(r.Edits, &adminv1.AccessEdit{Of: &adminv1.AccessEdit_User{User: u.Name}, Edit: &adminv1.AccessEdit_Home{Home: t.Database0()}})
@@ -59,14 +76,14 @@ func settleUsers(forming *topologyv1.Command, s *clusterstate.State, b *Bootstra
 	return err
 }
 
-// appEdits returns the changes that add the application of the bootstrap settings, if there is one. It may use all first namespaces.
-func appEdits(t *topology.Topology, b *Bootstrap) []*adminv1.AccessEdit {
-	hash, _ := hex.DecodeString(b.AppTokenSHA256) // it was checked
-	if len(hash) == 0 || t.Access.User(firstApp) != nil {
+// tokenUserEdits returns the changes that add a user with a token, who may read and write the given namespaces. It returns none if
+// tokenSHA256 is "", or if the user exists.
+func tokenUserEdits(t *topology.Topology, name, tokenSHA256 string, namespaces ...string) []*adminv1.AccessEdit {
+	hash, _ := hex.DecodeString(tokenSHA256) // it was checked
+	if len(hash) == 0 || t.Access.User(name) != nil {
 		return nil
 	}
-	names := topology.Convert(t.Namespaces, func(ns topology.Namespace) string { return ns.Name })
-	edits := newUser(firstApp, topology.Read|topology.Write, names...).Edits
+	edits := newUser(name, topology.Read|topology.Write, namespaces...).Edits
 	return append(edits, &adminv1.AccessEdit{Of: edits[0].Of, Edit: &adminv1.AccessEdit_AddToken{AddToken: &topologyv1.Token{Id: "first", Hash: hash}}})
 }
 
