@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"io"
 	"strings"
 	"time"
@@ -18,7 +19,8 @@ import (
 )
 
 func healthCommand(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	return &cobra.Command{
+	var wait bool
+	cmd := &cobra.Command{
 		Use:   "health",
 		Short: "Check whether every key can be read and written, and the cluster can be changed",
 		Long: `Checks whether reads and writes of every key succeed now, with the default quorums of the key's
@@ -47,16 +49,51 @@ The output also has these warnings, which do not affect the exit code:
 		Example: `  kvctl health
   kvctl health && kvctl put greeting hello
   kvctl health -o json`,
-		RunE: func(cmd *cobra.Command, _ []string) error { return checkHealth(cmd.Context(), term, cluster) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if wait {
+				awaitHealth(cmd.Context(), cluster)
+			}
+			return checkHealth(cmd.Context(), term, cluster)
+		},
+	}
+	cmd.Flags().BoolVar(&wait, "wait", false, "first wait up to a minute for the result ok, as after a start")
+	return cmd
+}
+
+// healthWait is how long --wait waits.
+const healthWait = time.Minute
+
+// awaitHealth returns when the cluster is ok, or after healthWait. It waits through errors, because a cluster that is starting may
+// not listen yet, or not know its users. The check that follows reports an error that has remained.
+func awaitHealth(ctx context.Context, cluster *connect.Connection) {
+	ctx, cancel := context.WithTimeout(ctx, healthWait)
+	defer cancel()
+	for {
+		v, err := fetchHealth(ctx, cluster)
+		if err == nil && v.Assess().Status == view.HealthOK {
+			return
+		}
+		if _, isUsage := errors.AsType[terminal.UsageError](err); isUsage {
+			return
+		}
+		if !terminal.Sleep(ctx, time.Second) {
+			return
+		}
 	}
 }
 
-func checkHealth(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
+// fetchHealth returns the state of the cluster, with what each node says now.
+func fetchHealth(ctx context.Context, cluster *connect.Connection) (*view.Cluster, error) {
 	v, err := connect.FetchSettled(ctx, cluster)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if err := connect.AskNodes(ctx, cluster, v.All()); err != nil {
+	return v, connect.AskNodes(ctx, cluster, v.All())
+}
+
+func checkHealth(ctx context.Context, term *terminal.Terminal, cluster *connect.Connection) error {
+	v, err := fetchHealth(ctx, cluster)
+	if err != nil {
 		return err
 	}
 	d := v.Assess()

@@ -83,7 +83,7 @@ func (v *Cluster) Assess() HealthDoc {
 		d.down = append(d.down, fmt.Sprintf("region %s is cut off: none of its nodes answers, and no node is replaced until it is back", region))
 	}
 	for _, n := range v.All() {
-		d.addNode(n, n.Availability())
+		d.addNode(n, n.Availability(), v.Topology.Formed())
 	}
 	for _, o := range v.Orchestrators {
 		d.addOrchestrator(o.GetStatus())
@@ -182,10 +182,13 @@ func (v *Cluster) regionsCutOff() []string {
 }
 
 // addNode adds the problems of a node.
-func (d *HealthDoc) addNode(n *Node, s topology.Availability) {
+func (d *HealthDoc) addNode(n *Node, s topology.Availability, ringFormed bool) {
 	if s.Down != "" {
 		d.NodesDown = append(d.NodesDown, display.Object{"node", n.Name, "reason", s.Down})
-		if !slices.Contains(d.RegionsCutOff, n.Region) {
+		waitsForRing := !ringFormed && strings.HasPrefix(s.Down, topology.StateText(adminv1.NodeStatus_STATE_STARTING))
+		if waitsForRing {
+			d.down = append(d.down, fmt.Sprintf("node %s is %s", n.Name, s.Down))
+		} else if !slices.Contains(d.RegionsCutOff, n.Region) {
 			d.down = append(d.down, fmt.Sprintf("node %s is down: %s", n.Name, s.Down))
 		}
 		return
