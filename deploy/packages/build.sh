@@ -23,6 +23,8 @@ fi
 deploy/packages/nfpm.sh
 
 cp -r deploy/packages/scripts deploy/packages/*.conf deploy/packages/*.yaml "$stage"
+cp deploy/prometheus/alerts.yml "$stage"
+cp deploy/grafana/kvasir.json "$stage/dashboard.json"
 [ -z "$PROGRAMS" ] || echo "deb: {compression: none}" | tee -a "$stage/kvasir.yaml" >> "$stage/kvasir-cli.yaml"
 mkdir "$stage/units" "$stage/man"
 for file in deploy/systemd/*; do sed 's|/usr/local/bin/|/usr/bin/|' "$file" > "$stage/units/${file##*/}"; done

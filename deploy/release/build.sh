@@ -32,7 +32,8 @@ for platform in ${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64};
 	build "$platform"
 	name="kvasir_${version}_${platform%/*}_${platform#*/}"
 	mkdir "$stage/$name"
-	cp -r "$stage/$platform"/* README.md docs "$stage/$name"
+	cp -r "$stage/$platform"/* README.md docs deploy/prometheus/alerts.yml "$stage/$name"
+	cp deploy/grafana/kvasir.json "$stage/$name/dashboard.json"
 	if [ "${platform%/*}" = linux ]; then
 		cp -r deploy/systemd "$stage/$name"
 		deploy/packages/build.sh "$out" "${platform#*/}" >/dev/null # it finds the programs in Go's cache

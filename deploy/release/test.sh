@@ -15,6 +15,7 @@ for pattern in 'kvasir_*.deb' 'kvasir-cli_*.deb' 'kvasir-[0-9]*.rpm' 'kvasir-cli
 done
 tar -xzf "kvasir_1.0.0_linux_$arch.tar.gz"
 "kvasir_1.0.0_linux_$arch/kvctl" version >/dev/null
+ls "kvasir_1.0.0_linux_$arch/alerts.yml" "kvasir_1.0.0_linux_$arch/dashboard.json" >/dev/null
 tar -tzf kvasir-chart-*.tgz | grep -qx kvasir/Chart.yaml
 PYTHONPATH="$(ls kvasirdb-*.whl)" python3 -B -c 'import kvasir'
 echo "ok  	a release has its files"
