@@ -59,6 +59,10 @@ type directory struct {
 	authority        *authority.Authority
 	administrator    secure.TLSFiles
 	token, gossipKey string
+	// prometheusToken is "" if its file is missing.
+	prometheusToken string
+	// expires is when the administrator's certificate does. After a renewal, all certificates expire then.
+	expires time.Time
 }
 
 func (d *directory) load() error {
@@ -94,7 +98,10 @@ func (d *directory) write() error {
 	if err != nil {
 		return err
 	}
-	d.administrator = admin.Files
+	d.administrator, d.expires = admin.Files, admin.Expires
+	if err := d.writePrometheus(); err != nil {
+		return err
+	}
 	for _, host := range d.active() {
 		if err := d.writeHost(host); err != nil {
 			return err
@@ -107,10 +114,15 @@ func (d *directory) write() error {
 	return atomicfile.Write(filepath.Join(d.path, planFile), b, 0o600)
 }
 
-// secrets reads those of the cluster. They are made only for a new one: other keys would keep a new host out.
+// isNew reports whether no earlier run has completed.
+func (d *directory) isNew() bool {
+	_, err := os.Stat(filepath.Join(d.path, planFile))
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+// secrets reads the secrets of the cluster. They are generated only for a new cluster: with other keys, a new host could not join.
 func (d *directory) secrets() (err error) {
-	_, planned := os.Stat(filepath.Join(d.path, planFile))
-	isNew := errors.Is(planned, fs.ErrNotExist)
+	isNew := d.isNew()
 	if err := os.MkdirAll(d.path, 0o700); err != nil {
 		return err
 	}
@@ -129,11 +141,21 @@ func (d *directory) secrets() (err error) {
 	}
 	key := make([]byte, 32)
 	rand.Read(key)
-	d.token, d.gossipKey = secret(tokenFile, connect.TokenPrefix+rand.Text()), secret(gossipFile, base64.StdEncoding.EncodeToString(key))
+	d.token, d.gossipKey = secret(tokenFile, newToken()), secret(gossipFile, base64.StdEncoding.EncodeToString(key))
 	if err != nil && !isNew {
 		return fmt.Errorf("%w: restore it from your copy of %s", err, d.path)
 	}
 	return err
+}
+
+func newToken() string { return connect.TokenPrefix + rand.Text() }
+
+// hashOf returns a token's hash as the bootstrap settings take it, or "" if there is no token.
+func hashOf(token string) string {
+	if token == "" {
+		return ""
+	}
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(token)))
 }
 
 // writeNew writes a file unless it exists.
@@ -177,7 +199,7 @@ func (d *directory) writeHost(host string) error {
 	values, names := map[string]any{
 		"Host": host, "Node": d.nodeOf(host), "Orchestrator": orchestrator, "Orchestrators": d.orchestrators(), "Founders": d.Founders,
 		"Joins":     slices.Index(d.Hosts, host) >= d.Founders,
-		"GossipKey": d.gossipKey, "Administrator": administrator, "TokenHash": fmt.Sprintf("%x", sha256.Sum256([]byte(d.token))),
+		"GossipKey": d.gossipKey, "Administrator": administrator, "TokenHash": hashOf(d.token), "PrometheusTokenHash": hashOf(d.prometheusToken),
 	}, []string{"install.sh", "kvnode.yaml"}
 	if orchestrator != "" {
 		names = append(names, "kvorch.yaml")

@@ -1,12 +1,16 @@
 package prepare_test
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
@@ -38,15 +42,16 @@ func TestPrepare(t *testing.T) {
 		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields(strings.Replace(line, "prepare", "cluster prepare --dir "+dir, 1))...)
 	}
 	run("prepare").Want(t, 2, "name its hosts")
-	run("prepare kv1,kv2").Want(t, 2, "no host name")
-	run("prepare ../kv1").Want(t, 2, "no host name")
-	run("prepare kv1 KV2 10.0.0.3 kv1 --name kv.example.com").Want(t, 0, "for host in kv1 kv2 10.0.0.3;", "@kv.example.com:7404/0?ssl_ca_certs=ca.pem")
+	run("prepare kv1,kv2").Want(t, 2, "not a host name")
+	run("prepare ../kv1").Want(t, 2, "not a host name")
+	run("prepare kv1 KV2 10.0.0.3 kv1 --name kv.example.com").Want(t, 0, "for host in kv1 kv2 10.0.0.3;", "/$host kvasir*.deb $host:", "kvctl health --wait", "@kv.example.com:7404/0?ssl_ca_certs=ca.pem")
 	if err := os.WriteFile(dir+"/hosts/kv1/kvnode.yaml", []byte("edited"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	before := filesOf(t, dir)
 	run("prepare kv4 --name other").Want(t, 2, "--renew")
-	run("prepare kv2 kv4").Want(t, 0, "for host in kv4;", "ring apply --add node4", strings.TrimSpace(before["app.token"]))
+	run("prepare kv2 kv4").Want(t, 0, "for host in kv4;", "ring apply --add node4", "mount that directory on each new host")
+	run("prepare").Want(t, 0, "for host in kv1 kv2 10.0.0.3 kv4;", strings.TrimSpace(before["app.token"]))
 	run("context ls").Want(t, 0, "production", "kv4:7400")
 	after := filesOf(t, dir)
 	for name, content := range before {
@@ -58,9 +63,15 @@ func TestPrepare(t *testing.T) {
 		t.Errorf("kv4 has\n%s", node)
 	}
 
-	run("prepare --renew").Want(t, 0, "for host in kv1 kv2 10.0.0.3 kv4;")
+	renewal := run("prepare --renew").Want(t, 0, "Renewed the certificates", "for host in kv1 kv2 10.0.0.3 kv4;", "/$host $host:")
+	if c, err := authority.Read(dir + "/tls/client/admin/kvasir.pem"); err != nil || !strings.Contains(renewal.Stdout, c.NotAfter.Format(time.DateOnly)) {
+		t.Errorf("the renewal does not say until when (%v):\n%s", err, renewal.Stdout)
+	}
+	if strings.Contains(renewal.Stdout, strings.TrimSpace(before["app.token"])) {
+		t.Errorf("the renewal prints the application's token:\n%s", renewal.Stdout)
+	}
 	for name, content := range filesOf(t, dir) {
-		if renewed := strings.HasPrefix(filepath.Base(name), "kvasir."); (after[name] != content) != renewed {
+		if renewed := slices.Contains([]string{"kvasir.pem", "kvasir.key"}, filepath.Base(name)); (after[name] != content) != renewed {
 			t.Errorf("%s is renewed: %t", name, !renewed)
 		}
 	}
@@ -141,5 +152,69 @@ func TestPrepareReplacesAHost(t *testing.T) {
 	}
 	if files["hosts/kv6/kvorch.yaml"] != "" || strings.Contains(files["hosts/kv2/kvorch.yaml"], "join") {
 		t.Error("kv6 has an orchestrator, or a founder joins")
+	}
+}
+
+func TestPrepareForPrometheus(t *testing.T) {
+	dir, config := filepath.Join(t.TempDir(), "cluster"), t.TempDir()
+	run := func(args string) clitest.Ran {
+		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, strings.Fields("cluster prepare --dir "+dir+" "+args)...)
+	}
+	run("kv1 kv2 kv3").Want(t, 0, dir+"/prometheus")
+	files := filesOf(t, dir)
+	hash := sha256.Sum256([]byte(strings.TrimSpace(files["prometheus/kvasir.token"])))
+	if settings := files["hosts/kv2/kvorch.yaml"]; !strings.Contains(settings, fmt.Sprintf("\n  prometheus_token_sha256: \"%x\"\n", hash)) {
+		t.Errorf("the orchestrator does not get the hash of the token:\n%s", settings)
+	}
+	if files["prometheus/kvasir-ca.pem"] != files["tls/ca.pem"] {
+		t.Error("Prometheus gets another CA")
+	}
+
+	// A token that was generated now would be unknown to the cluster.
+	if err := os.RemoveAll(dir + "/prometheus"); err != nil {
+		t.Fatal(err)
+	}
+	run("kv4 --replace kv1").Want(t, 0, "kvctl user token add prometheus --out "+dir+"/prometheus/kvasir.token", "replace kv1 with kv4")
+	files = filesOf(t, dir)
+	if files["prometheus/kvasir.token"] != "" || strings.Contains(files["hosts/kv4/kvorch.yaml"], "prometheus") {
+		t.Error("a later run has generated a token")
+	}
+	if text := files["prometheus/prometheus.yml"]; strings.Contains(text, "kv1") || !strings.Contains(text, "https://kv4:7391/targets") {
+		t.Errorf("after kv4 has replaced kv1, the configuration is\n%s", text)
+	}
+}
+
+// The script installs kvctl, too, and says that it upgrades nothing. It runs here with a PATH of its own, in which nothing has an effect.
+func TestInstallScript(t *testing.T) {
+	dir, bin := t.TempDir(), t.TempDir()
+	clitest.Run(t, func(*cli.App) {}, "cluster", "prepare", "--dir", dir, "kv1").Want(t, 0)
+	write := func(path, script string) {
+		if err := os.WriteFile(path, []byte("#!/bin/sh\n"+script), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, name := range []string{"kvasir_1_amd64.deb", "kvasir-cli_1_amd64.deb", "kvasir_1_arm64.deb"} {
+		write(dir+"/hosts/"+name, "")
+	}
+	for _, name := range []string{"install", "cmp", "runuser", "systemctl"} {
+		write(bin+"/"+name, "")
+	}
+	write(bin+"/dirname", `echo "${1%/*}"`)
+	write(bin+"/dpkg", `if [ "$1" = --print-architecture ]; then echo amd64; else echo dpkg "$@" >&2; fi`)
+	install := func() string {
+		cmd := exec.Command("/bin/sh", dir+"/hosts/kv1/install.sh")
+		cmd.Env = []string{"PATH=" + bin}
+		out, err := cmd.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return string(out)
+	}
+	if out := install(); !strings.Contains(out, "dpkg --install ../kvasir-cli_1_amd64.deb ../kvasir_1_amd64.deb\n") {
+		t.Errorf("on a new host:\n%s", out)
+	}
+	write(bin+"/kvnode", "")
+	if out := install(); strings.Contains(out, "dpkg") || !strings.Contains(out, "does not upgrade") {
+		t.Errorf("on a host with Kvasir:\n%s", out)
 	}
 }

@@ -3,6 +3,7 @@ package prepare
 import (
 	"fmt"
 	"net"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -79,8 +80,10 @@ func (d *directory) joinCommands(added []string) (lines string) {
 		return fmt.Sprintf("  kvctl ring apply --add %s --wait\n", strings.Join(topology.Convert(added, d.nodeOf), ","))
 	}
 	r := d.Replacements[i]
+	lines = fmt.Sprintf("  kvctl node replace %s %s --wait\nThen shut down %s.\n", d.nodeOf(r.Old), d.nodeOf(r.New), r.Old)
 	if name := d.orchestratorOf(r.Old); name != "" {
-		lines = fmt.Sprintf("  kvctl orchestrator replace %s %s\n", name, net.JoinHostPort(r.New, orchestratorPort))
+		lines = fmt.Sprintf("  kvctl orchestrator replace %s %s\n", name, net.JoinHostPort(r.New, orchestratorPort)) + lines
+		lines += fmt.Sprintf("In the configuration of Prometheus, replace %s with %s, as in %s.\n", r.Old, r.New, filepath.Join(d.path, prometheusDir, prometheusConfigFile))
 	}
-	return lines + fmt.Sprintf("  kvctl node replace %s %s --wait\nThen shut down %s.\n", d.nodeOf(r.Old), d.nodeOf(r.New), r.Old)
+	return lines
 }

@@ -172,6 +172,10 @@ within kvctl put greeting hello; kvctl put greeting hello -n redis; kvctl user w
 token=$(grep -o 'rediss://:[^@]*' ~/prepared.log | cut -d : -f 3)
 REDISCLI_AUTH=$token redis-cli --tls --cacert tls/ca.pem -h localhost -p $R get greeting | sed 's/^/redis /'
 curl -sS --cacert tls/ca.pem -H "Authorization: Bearer $token" https://localhost:$((P+5))/v1/kv/default/greeting | sed 's/^/http /'
+for url in $((P-9))/targets $((P+1))/metrics; do
+	curl -fsS --cacert ~/cluster/prometheus/kvasir-ca.pem -H "Authorization: Bearer $(cat ~/cluster/prometheus/kvasir.token)" https://localhost:$url > scraped
+done
+grep -q kvasir_node_serving scraped
 refused grep 'method=Login' kvnode.log
 redis-cli --tls --cacert tls/ca.pem -p $R get greeting; within grep 'method=Login' kvnode.log
 refused kvctl --token $token namespace create other`, "admin", "redis hello", "http hello", "NOAUTH", "user app may not")
