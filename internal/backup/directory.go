@@ -105,7 +105,11 @@ func (d directory) explain(err error) error {
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("%w: as root, give %s and all in it to the user of this process, or to its group (chown -R)", err, d)
 	case errors.Is(err, syscall.EROFS):
-		return fmt.Errorf("%w: if systemd has started this process, its unit must name %s in ReadWritePaths", err, d)
+		// systemd makes the paths in ReadWritePaths writable when it starts the process, and skips those that are missing then.
+		if _, statErr := os.Stat(string(d)); errors.Is(statErr, fs.ErrNotExist) {
+			return fmt.Errorf("the directory %s does not exist on this machine (%w): create or mount it, then restart this process with systemctl", d, err)
+		}
+		return fmt.Errorf("%w: if systemd has started this process, its unit must name %s in ReadWritePaths, and the directory must exist before the unit starts", err, d)
 	}
 	return err
 }

@@ -37,3 +37,6 @@ func (r *Repository) SortInStretches(bytes int64) { r.stretchBytes = bytes }
 
 // ErrSwapped is the error of a source after a swap.
 var ErrSwapped = errSwapped
+
+// ExplainInDirectory adds advice to the error of a target that is a directory.
+func ExplainInDirectory(path string, err error) error { return directory(path).explain(err) }

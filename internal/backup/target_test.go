@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -31,6 +32,16 @@ func TestMistypedTargets(t *testing.T) {
 	}
 	if _, err := backup.OpenTarget("./s3:backups", func(string) string { return "" }); err != nil {
 		t.Errorf("a directory: %v", err)
+	}
+}
+
+// Under systemd, a node cannot create a missing directory. The error is the same as for one that its unit does not name.
+func TestReadOnlyFileSystem(t *testing.T) {
+	dir := t.TempDir()
+	for path, want := range map[string]string{dir: "ReadWritePaths", filepath.Join(dir, "missing"): "does not exist on this machine"} {
+		if err := backup.ExplainInDirectory(path, syscall.EROFS); !errors.Is(err, syscall.EROFS) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", path, err, want)
+		}
 	}
 }
 
