@@ -144,7 +144,9 @@ type planDoc struct {
 	// verbose is set to write statistics, too.
 	verbose bool
 	// weighs is set if the plan balances bytes.
-	weighs   bool
+	weighs bool
+	// unspread are the namespaces that gain nothing from the nodes that the plan adds.
+	unspread []string
 	Format   int                     `json:"format"`
 	Cluster  string                  `json:"cluster_id"`
 	Kind     string                  `json:"kind"`
@@ -320,6 +322,9 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 	d := newPlanDoc(t, p, holds, worse)
 	d.Kind, d.Title, d.Strategy, d.Mended = r.kind, r.title(), c.Strategy, better
 	d.weighs = c.Weighs || c.Strategy == placement.StrategyWeighted
+	if r.add != "" {
+		d.unspread = singlePartitions(t)
+	}
 	if r.leave {
 		for _, inc := range c.Remove {
 			d.Leave = append(d.Leave, nodeRef{t.NodeName(inc), inc})

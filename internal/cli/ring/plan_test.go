@@ -30,6 +30,17 @@ func testRingPlan(t *testing.T, f *clitest.Cluster) {
 	f.Run("ring", "plan", "--remove", "node2,node3").Want(t, 2, "2 nodes would be left with slots")
 }
 
+// A new node may get none of the records of a namespace of the kind redis. The plan says why.
+func TestRingPlanNamesSinglePartitions(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, f *clitest.Cluster) {
+		f.Run("namespace", "create", "tagged", "--redis", "--partition", "tag").Want(t, 0)
+		f.Run("namespace", "create", "jobs", "--redis").Want(t, 0)
+		f.Run("ring", "plan", "--add", "1").Want(t, 0, "namespace jobs is one partition", "kvctl namespace set jobs --partition tag")
+		f.Run("namespace", "create", "locks", "--redis").Want(t, 0)
+		f.Run("ring", "plan", "--add", "1").Want(t, 0, "2 namespaces, such as jobs, are one partition each")
+	})
+}
+
 func TestRingPlanOfReplicas(t *testing.T) {
 	clitest.Simulate(t, sim.Config{Nodes: 4}, testRingPlanOfReplicas)
 }
