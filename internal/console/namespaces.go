@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
@@ -60,7 +61,7 @@ func drawNamespaces(l *pageView) (any, error) {
 	slices.SortFunc(seen, func(a, b *topology.Namespace) int { return display.CompareNames(a.Name, b.Name) })
 	d.Matching, seen = len(seen), seen[:min(len(seen), maxRows)]
 	for _, ns := range seen {
-		settings := append(ns.Unusual(), view.NamespaceNotes(t, ns)...)
+		settings := append(unusualSettings(ns), view.NamespaceNotes(t, ns)...)
 		if ns.Strength() == quorum.Eventual {
 			settings = append(settings, "a read may miss recent writes")
 		}
@@ -97,6 +98,16 @@ func drawNamespaces(l *pageView) (any, error) {
 		d.Remarks = append(d.Remarks, fmt.Sprintf("Sizes, watches and hot keys are %s old, because the nodes are slow to count.", display.DurationText(l.now.Sub(u.at).Round(time.Second))))
 	}
 	return d, nil
+}
+
+// unusualSettings returns a phrase for each setting that differs from its default. The kind has the name that kvctl namespace ls prints.
+func unusualSettings(ns *topology.Namespace) []string {
+	plain := *ns
+	plain.Conditional, plain.Partition = false, partition.Rule{}
+	if ns.KindText() == plain.KindText() {
+		return ns.Unusual()
+	}
+	return append([]string{ns.KindText()}, plain.Unusual()...)
 }
 
 func (d *namespacesData) addUsage(l *pageView, t *topology.Topology, seen []*topology.Namespace, u *usage) {

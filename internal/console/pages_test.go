@@ -404,6 +404,7 @@ func TestNamespaces(t *testing.T) {
 		s.Run("backup", "schedule", "/vault", "--every", "1h", "--except", "cache").Want(t, 0)
 		time.Sleep(3 * time.Minute)
 		s.Run("namespace", "create", "young").Want(t, 0)
+		s.Run("namespace", "create", "jobs", "--redis").Want(t, 0)
 		ctx, cancel := context.WithCancel(context.Background())
 		c := s.Client()
 		defer c.Close()
@@ -423,6 +424,7 @@ func TestNamespaces(t *testing.T) {
 		for _, want := range []string{
 			`cache 0 0 B 2 writes wait for 1 replica, reads ask 1 replica, a read may miss recent writes left out\n`, `default 3 \d+ B 3 database 0 \d m( \d+ s)? ago\n`,
 			`orders 0 0 B 3 conditional, a feed of 1h \d m( \d+ s)? ago 1\n`, `young .* ago, if it existed then`, `\na default \d`,
+			`jobs 0 0 B 3 redis, a feed of 10m `,
 		} {
 			if !regexp.MustCompile(want).MatchString(text) {
 				t.Errorf("no match for %s:\n%s", want, text)
