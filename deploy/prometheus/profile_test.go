@@ -50,8 +50,7 @@ func alerts(t *testing.T) (out []alert) {
 	return out
 }
 
-// Whoever is woken learns how bad it is and what to do, and every alert has been seen
-// to fire.
+// Every alert says how bad it is and what to do, and fires in a test.
 func TestAlertsAreComplete(t *testing.T) {
 	tests, err := os.ReadFile("alerts_test.yml")
 	if err != nil {
@@ -74,6 +73,28 @@ func TestAlertsAreComplete(t *testing.T) {
 				if !isCode(name) {
 					t.Errorf("%s asks for code %q, which there is not", a.Alert, name)
 				}
+			}
+		}
+	}
+}
+
+// Every alert links to its runbook, and every runbook has its four parts.
+func TestEveryAlertHasARunbook(t *testing.T) {
+	const page = "docs/operate/runbooks.md"
+	text, err := os.ReadFile("../../" + page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, a := range alerts(t) {
+		want := "https://github.com/kvasirdb/kvasir/blob/main/" + page + "#" + strings.ToLower(a.Alert)
+		if got := a.Annotations["runbook_url"]; got != want {
+			t.Errorf("%s has the runbook_url %q, want %s", a.Alert, got, want)
+		}
+		_, rest, _ := strings.Cut(string(text), "\n### "+a.Alert+"\n")
+		runbook, _, _ := strings.Cut(rest, "\n#")
+		for _, part := range []string{"**Meaning** (" + a.Labels["severity"] + ")", "**Impact.**", "**Diagnose.**", "**What to do.**"} {
+			if !strings.Contains(runbook, part) {
+				t.Errorf("%s needs a section %s with the part %s", page, a.Alert, part)
 			}
 		}
 	}
@@ -104,11 +125,14 @@ func TestCommandsExist(t *testing.T) {
 	for _, a := range alerts(t) {
 		texts = append(texts, a.Annotations["description"])
 	}
-	doc, err := os.ReadFile("../../docs/operate/monitoring.md")
-	if err != nil {
-		t.Fatal(err)
+	for _, page := range []string{"monitoring.md", "runbooks.md", "maintenance.md"} {
+		doc, err := os.ReadFile("../../docs/operate/" + page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		texts = append(texts, string(doc))
 	}
-	commands := regexp.MustCompile("`kvctl ((?:[a-z]+ ?)+)").FindAllStringSubmatch(strings.Join(append(texts, string(doc)), "\n"), -1)
+	commands := regexp.MustCompile("`kvctl ((?:[a-z]+ ?)+)").FindAllStringSubmatch(strings.Join(texts, "\n"), -1)
 	if len(commands) == 0 {
 		t.Fatal("no commands")
 	}

@@ -1,4 +1,5 @@
-# Scrapes a Kvasir cluster: docs/operate/monitoring.md.
+# Scrapes a Kvasir cluster without TLS, such as that of make run or Compose: see docs/operate/monitoring.md.
+# For a production cluster, use the file that kvctl cluster prepare writes.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -7,15 +8,12 @@ rule_files: [alerts.yml]
 
 scrape_configs:
   - job_name: kvasir
-    # Every orchestrator knows all nodes and orchestrators, also those that scaling has
-    # added or taken away. Name all of them: what several say counts once, and one that is
-    # down is not missed.
+    # Each orchestrator lists all nodes and orchestrators, so Prometheus finds new nodes by
+    # itself. Name all orchestrators, so that discovery works while one is down. Prometheus
+    # merges the duplicates.
     http_sd_configs:
       - {url: "http://orch1:7391/targets", refresh_interval: 15s}
       - {url: "http://orch2:7391/targets", refresh_interval: 15s}
       - {url: "http://orch3:7391/targets", refresh_interval: 15s}
     # The labels cluster, role (orchestrator, data, reporting), name and zone come with the
     # targets.
-    #
-    # With TLS, the addresses above begin with https, and this job and each address need
-    # the lines that docs/operate/monitoring.md shows.
