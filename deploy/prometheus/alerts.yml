@@ -59,8 +59,9 @@ groups:
           description: "`kvctl health` shows whether quorums are reached, and `kvctl node status` which node is overloaded, has a full disk or a wrong clock. `kvctl get KEY --trace` shows what each replica does."
           runbook_url: https://github.com/kvasirdb/kvasir/blob/main/docs/operate/runbooks.md#kvasirrequestsfailing
       - alert: KvasirRequestsFailingBadly
+        # Aborted wakes nobody: it means that nothing was written, and the client libraries try again.
         expr: |
-          sum by (cluster, operation) (rate(kvasir_coordinator_request_duration_seconds_count{code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|DataLoss|Unknown|Aborted"}[5m]))
+          sum by (cluster, operation) (rate(kvasir_coordinator_request_duration_seconds_count{code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|DataLoss|Unknown"}[5m]))
             / sum by (cluster, operation) (rate(kvasir_coordinator_request_duration_seconds_count[5m])) > 0.1
         for: 2m
         labels: {severity: critical}
@@ -197,7 +198,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.name }} found its data directory damaged, and is being filled again by its peers."
-          description: "Do not take down another node before this is over (`kvctl operation ls`, `kvctl health`). Its log says what was damaged. Check the disk, and whether it keeps what was synced."
+          description: "Do not take down another node while `kvctl node ls` says that this one is being filled. Its log says what was damaged. Check the disk, and whether it keeps what was synced."
           runbook_url: https://github.com/kvasirdb/kvasir/blob/main/docs/operate/runbooks.md#kvasirnodesetaside
       - alert: KvasirCPUHigh
         expr: kvasir_node_cpu_utilization_ratio > 0.9

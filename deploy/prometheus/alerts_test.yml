@@ -124,6 +124,8 @@ tests:
       - {series: 'kvasir_coordinator_request_duration_seconds_count{cluster="bad", operation="put", code="DeadlineExceeded"}', values: '0+200x60'}
       - {series: 'kvasir_coordinator_request_duration_seconds_count{cluster="bad", operation="scan", code="OK"}', values: '0+980x60'}
       - {series: 'kvasir_coordinator_request_duration_seconds_count{cluster="bad", operation="scan", code="Internal"}', values: '0+20x60'}
+      - {series: 'kvasir_coordinator_request_duration_seconds_count{cluster="retried", operation="put", code="OK"}', values: '0+100x60'}
+      - {series: 'kvasir_coordinator_request_duration_seconds_count{cluster="retried", operation="put", code="Aborted"}', values: '0+50x60'}
       - {series: 'kvasir_coordinator_request_duration_seconds_count{cluster="good", operation="get", code="OK"}', values: '0+100x60'}
       - {series: 'kvasir_coordinator_request_duration_seconds_count{cluster="good", operation="get", code="NotFound"}', values: '0+900x60'}
       - {series: 'kvasir_coordinator_request_duration_seconds_count{cluster="good", operation="get", code="Unavailable"}', values: '0+5x60'}
@@ -139,6 +141,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvasirRequestsFailing", cluster="bad", operation="put"}', value: 1}
           - {labels: '{alertname="KvasirRequestsFailing", cluster="bad", operation="scan"}', value: 1}
+          - {labels: '{alertname="KvasirRequestsFailing", cluster="retried", operation="put"}', value: 1}
           - {labels: '{alertname="KvasirRequestsFailingBadly", cluster="bad", operation="put"}', value: 1}
           - {labels: '{alertname="KvasirNotEnoughReplicas", cluster="bad"}', value: 1}
           - {labels: '{alertname="KvasirWriteOutcomesUnknown", cluster="bad"}', value: 1}

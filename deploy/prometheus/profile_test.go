@@ -144,7 +144,9 @@ func TestCommandsExist(t *testing.T) {
 		}
 		seen[words] = true
 		out, err := exec.Command("../../bin/kvctl", append(strings.Fields(words), "--help")...).CombinedOutput()
-		if err != nil || !strings.Contains(string(out), "\n  kvctl "+words) {
+		// A command without subcommands takes any further words as its arguments.
+		hasSubcommands := strings.Contains(string(out), " [command]")
+		if err != nil || (hasSubcommands && !strings.Contains(string(out), "\n  kvctl "+words)) {
 			t.Errorf("there is no kvctl %s: %v\n%s", words, err, out)
 		}
 	}

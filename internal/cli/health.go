@@ -56,12 +56,12 @@ The output also has these warnings, which do not affect the exit code:
 			return checkHealth(cmd.Context(), term, cluster)
 		},
 	}
-	cmd.Flags().BoolVar(&wait, "wait", false, "first wait up to a minute for the result ok, as after a start")
+	cmd.Flags().BoolVar(&wait, "wait", false, "first wait up to 45 s for the result ok, as after a start")
 	return cmd
 }
 
 // healthWait is how long --wait waits.
-const healthWait = time.Minute
+const healthWait = 45 * time.Second
 
 // awaitHealth returns when the cluster is ok, or after healthWait. It waits through errors, because a cluster that is starting may
 // not listen yet, or not know its users. The check that follows reports an error that has remained.

@@ -37,12 +37,12 @@ func (d *directory) print(term *terminal.Terminal, added []string) error {
 		switch {
 		case founding || (len(added) == 0 && !d.renew):
 			d.printInstallation(w, d.active())
-			fmt.Fprintln(w, "  kvctl health --wait")
+			fmt.Fprint(w, "Then:\n  kvctl health --wait\n")
 			d.printClients(w)
 		case len(added) > 0:
 			fmt.Fprint(w, "\nIf the cluster backs up to a directory, mount that directory on each new host first.\n")
 			d.printInstallation(w, added)
-			fmt.Fprint(w, "  kvctl health\n", d.joinCommands(added))
+			fmt.Fprint(w, "Then, once kvctl node ls lists each new node:\n", d.joinCommands(added))
 		}
 		if d.renew && !founding {
 			d.printRenewal(w)
@@ -54,7 +54,6 @@ func (d *directory) printInstallation(w io.Writer, hosts []string) {
 	fmt.Fprintf(w, `
 To install and start Kvasir, run this in the directory with the packages (for rpm, write kvasir*.rpm):
   %s
-Then:
 `, d.installLoop(hosts, "kvasir*.deb"))
 }
 

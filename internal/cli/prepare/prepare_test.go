@@ -141,7 +141,7 @@ func TestPrepareReplacesAHost(t *testing.T) {
 	for range 2 {
 		run("prepare kv5 --replace kv1").Want(t, 0, "for host in kv5;", "kvctl orchestrator replace orch1 kv5:7390", "kvctl node replace node1 node5")
 	}
-	run("prepare kv6 --replace kv4").Want(t, 0, "kvctl health\n  kvctl node replace node4 node6")
+	run("prepare kv6 --replace kv4").Want(t, 0, "each new node:\n  kvctl node replace node4 node6")
 	run("prepare kv7 --replace kv5").Want(t, 0, "kvctl orchestrator replace orch4 kv7:7390")
 	run("prepare kv1").Want(t, 2, "was replaced")
 	run("prepare --renew").Want(t, 0, "for host in kv2 kv3 kv6 kv7;")
