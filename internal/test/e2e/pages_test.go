@@ -17,6 +17,14 @@ import (
 // pages have the commands that a reader has run before, or the files that the page takes for granted. Pages that are missing have only
 // blocks that cannot run.
 var pages = map[string]string{
+	"docs/guides/analytics-replica.md": "kvctl dev --nodes 1 --detach",
+	"docs/guides/cache.md":             "kvctl dev --nodes 1 --detach",
+	"docs/guides/job-queue.md":         "kvctl dev --nodes 1 --detach",
+	"docs/guides/lock.md":              "kvctl dev --nodes 1 --detach",
+	"docs/guides/rate-limiter.md":      "kvctl dev --nodes 1 --detach",
+	"docs/guides/sessions.md":          "kvctl dev --nodes 1 --detach",
+	"docs/start/concepts.md":           "kvctl dev --nodes 1 --detach",
+
 	"README.md":                      "kvctl dev --detach",
 	"docs/operate/access.md":         "kvctl dev --secure --nodes 1 --detach; ln -s .cache/kvasir-dev/tls tls; kvctl namespace create shop; kvctl namespace create payroll",
 	"docs/operate/backup.md":         "kvctl dev --nodes 1 --detach; kvctl namespace create orders; kvctl put o/1 x -n orders; mkdir mnt",
@@ -41,8 +49,38 @@ var pages = map[string]string{
 	"docs/operate/upgrades.md":       "kvctl dev --detach",
 }
 
-// block is a block of commands. A comment before it says why a test cannot run it.
-var block = regexp.MustCompile("(?s)(<!-- not tested: [^\n]*-->\n)? *```sh\n(.*?)```")
+// block matches a fenced block of a page: the comment on the line before it, its language and its text.
+var block = regexp.MustCompile("(?s)(?:<!-- ([^\n]*?) ?-->\n)? *```([^\n]*)\n(.*?)```")
+
+// debianPython is the interpreter that finds Debian's package python3-redis. Another one may come first in PATH.
+const debianPython = "/usr/bin/python3"
+
+// commandsOf returns what a reader of a page does, as shell commands. A reader runs each sh block. A comment before a block changes that:
+//
+//	<!-- not tested: WHY -->   the block is skipped
+//	<!-- save as FILE -->      the block is written to a file
+//	<!-- output -->            the block is what the previous sh block must print
+func commandsOf(t *testing.T, page string) (commands []string) {
+	t.Helper()
+	for _, m := range block.FindAllStringSubmatch(page, -1) {
+		comment, language, text := m[1], m[2], m[3]
+		file, saved := strings.CutPrefix(comment, "save as ")
+		switch {
+		case strings.HasPrefix(comment, "not tested: "):
+		case saved:
+			commands = append(commands, fmt.Sprintf("cat >%s <<'END'\n%sEND\n", file, text))
+		case comment == "output":
+			if len(commands) == 0 {
+				t.Fatalf("no command comes before this output:\n%s", text)
+			}
+			last := len(commands) - 1
+			commands[last] = fmt.Sprintf("{\n%s} >printed\ndiff -u - printed <<'END'\n%sEND\n", commands[last], text)
+		case language == "sh":
+			commands = append(commands, text)
+		}
+	}
+	return commands
+}
 
 // The commands of the pages run as they stand there. Only ports and directories differ, so that tests can run beside each other.
 func TestPages(t *testing.T) {
@@ -63,12 +101,7 @@ func TestPages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var commands []string
-		for _, m := range block.FindAllStringSubmatch(string(text), -1) {
-			if m[1] == "" {
-				commands = append(commands, m[2])
-			}
-		}
+		commands := commandsOf(t, string(text))
 		before, known := pages[name]
 		if len(commands) == 0 || strings.HasPrefix(name, "docs/start/") && !known { // TestFirstTenMinutes runs those
 			continue
@@ -79,7 +112,11 @@ func TestPages(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			runPage(t, bin, before+"\n"+strings.Join(commands, ""))
+			script := before + "\n" + strings.Join(commands, "")
+			if strings.Contains(script, "import redis") && exec.Command(debianPython, "-c", "import redis").Run() != nil {
+				t.Skip("needs python3-redis: .ci/run installs it")
+			}
+			runPage(t, bin, script)
 		})
 	}
 }
@@ -95,7 +132,7 @@ func runPage(t *testing.T, bin, commands string) {
 		return strconv.Itoa(base + map[int]int{74: 0, 84: 100, 86: 200}[n/100] + n%100)
 	})
 	// The shell would continue after a command before && that fails.
-	commands = strings.NewReplacer(" && ", "\n", "bin/kvctl", "kvctl", "/tmp/", home+"/", "/mnt/backups", home+"/mnt").Replace(commands)
+	commands = strings.NewReplacer(" && ", "\n", "bin/kvctl", "kvctl", "/tmp/", home+"/", "/mnt/backups", home+"/mnt", "python3 ", debianPython+" ").Replace(commands)
 	script := fmt.Sprintf(`set -eEu
 trap 'echo "failed: ${FUNCNAME:-$BASH_COMMAND} $*" >&2' ERR
 command -v redis-cli >/dev/null || redis-cli() { [ "$3" != set ] || kvctl put "$4" "$5" -n redis; case "$3" in incr|rpush) kvctl put "$4" 1 -n redis; esac; }
