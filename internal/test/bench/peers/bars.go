@@ -1,13 +1,18 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"image/png"
+	"os"
 
 	"gonum.org/v1/plot"
 	"gonum.org/v1/plot/plotter"
 	"gonum.org/v1/plot/plotutil"
 	"gonum.org/v1/plot/vg"
+	"gonum.org/v1/plot/vg/draw"
+	"gonum.org/v1/plot/vg/vgimg"
 )
 
 // comparison has the operations per second of both systems in one load.
@@ -46,6 +51,19 @@ func drawBars(path, title, unit string, series [2]string, all []comparison, text
 		p.Add(bars, labels)
 	}
 	p.NominalY(names...)
-	p.X.Max *= 1.15
-	return p.Save(22*vg.Centimeter, max(9, 1.5*vg.Length(len(all))+1)*vg.Centimeter, path)
+	p.X.Max *= 1.25 // for the label of the longest bar
+	return savePicture(p, 24*vg.Centimeter, max(9, 1.5*vg.Length(len(all))+3)*vg.Centimeter, path)
+}
+
+// savePicture writes a plot as a PNG file. Plot.Save would leave no margin, so that texts touch the edges.
+func savePicture(p *plot.Plot, width, height vg.Length, path string) error {
+	const margin = 3 * vg.Millimeter
+	p.Title.Padding = margin
+	canvas := vgimg.New(width, height)
+	p.Draw(draw.Crop(draw.New(canvas), margin, -margin, margin, -margin))
+	var file bytes.Buffer
+	if err := png.Encode(&file, canvas.Image()); err != nil {
+		return err
+	}
+	return os.WriteFile(path, file.Bytes(), 0o644)
 }

@@ -82,9 +82,14 @@ func measureNeighbours(ctx context.Context, args []string) error {
 		return b.leftover
 	}
 	printTable(t, "One client pushes and pops every 5 ms while another namespace is busy: medians of %d runs of %s", b.settings.rounds, b.duration)
+	return errors.Join(b.leftover, b.draw())
+}
+
+func (b *neighbourBench) draw() error {
+	const title = "Latency of a quiet job queue while another namespace overloads the cluster\nEach pair of bars is one load in the other namespace"
+	const unit = "p99 latency of one push and one pop, in milliseconds (lower is better)"
 	slices.Reverse(b.bars) // the first one is drawn at the bottom
-	return errors.Join(b.leftover, drawBars(b.picture, "A quiet queue beside a busy namespace", "its p99, in times of that alone",
-		[2]string{"this version", "before"}, b.bars, func(times float64) string { return fmt.Sprintf("%.1f", times) }))
+	return drawBars(b.picture, title, unit, [2]string{"without the load:", "with the load:"}, b.bars, func(millis float64) string { return fmt.Sprintf("%.1f", millis) })
 }
 
 // compare adds the rows and bars of a load. Each run has a new cluster, and the versions take turns in going first.
@@ -112,18 +117,19 @@ func (b *neighbourBench) compare(ctx context.Context, load busyLoad, t *table) e
 		}
 		return median(all)
 	}
-	var times [2]float64
 	for v := range bins {
 		busy, failed := func(r neighbourRun) float64 { return r.busy }, 0
 		for _, r := range runs[v] {
 			failed += r.failed
 		}
-		times[v] = of(v, func(r neighbourRun) float64 { return r.beside / r.alone })
+		times := of(v, func(r neighbourRun) float64 { return r.beside / r.alone })
 		millis := func(figure func(neighbourRun) float64) string { return fmt.Sprintf("%.1f", of(v, figure)) }
 		t.add(load.name, [...]string{"this", "before"}[v], millis(func(r neighbourRun) float64 { return r.alone }), millis(func(r neighbourRun) float64 { return r.median }),
-			millis(func(r neighbourRun) float64 { return r.beside }), fmt.Sprintf("%.1f", times[v]), fmt.Sprint(failed), number(of(v, busy)), fmt.Sprintf("%.2f", of(v, busy)/of(len(bins)-1, busy)))
+			millis(func(r neighbourRun) float64 { return r.beside }), fmt.Sprintf("%.1f", times), fmt.Sprint(failed), number(of(v, busy)), fmt.Sprintf("%.2f", of(v, busy)/of(len(bins)-1, busy)))
 	}
-	b.bars = append(b.bars, comparison{load.name, times[0], times[1]})
+	alone := of(0, func(r neighbourRun) float64 { return r.alone })
+	beside := of(0, func(r neighbourRun) float64 { return r.beside })
+	b.bars = append(b.bars, comparison{load.name, alone, beside})
 	return nil
 }
 

@@ -27,6 +27,13 @@ const (
 	threadsPerNode        = 32
 )
 
+// The series of measurements, as the tables name them.
+const (
+	newRing       = "a new ring"
+	grownRing     = "grown node by node"
+	separateRings = "separate clusters of three"
+)
+
 // nodeLoad is a load whose rate is to follow the number of nodes.
 type nodeLoad struct {
 	name        string
@@ -34,6 +41,17 @@ type nodeLoad struct {
 	conditional bool
 	// clients is one of clientKinds.
 	clients string
+}
+
+// description names the requests of the load and the kind of their namespace.
+func (l nodeLoad) description() string {
+	switch {
+	case l.conditional:
+		return "conditional puts in a conditional namespace"
+	case l.reads == 1:
+		return "gets in a plain namespace"
+	}
+	return fmt.Sprintf("%.0f%% gets and %.0f%% puts in a plain namespace", 100*l.reads, 100*(1-l.reads))
 }
 
 // clientKinds say how the callers reach a cluster: by one client, by a client for each node, or at the ports of all nodes.
@@ -128,7 +146,7 @@ func (b *nodeBench) measure(ctx context.Context, part string, nodes int) error {
 	}
 	switch part {
 	case "new":
-		return b.with(ctx, b.bin, 1, nodes, zones, point("a new ring"))
+		return b.with(ctx, b.bin, 1, nodes, zones, point(newRing))
 	case "before":
 		if b.before == "" {
 			return nil
@@ -138,7 +156,7 @@ func (b *nodeBench) measure(ctx context.Context, part string, nodes int) error {
 		if nodes == replicas || nodes%replicas != 0 {
 			return nil
 		}
-		return b.with(ctx, b.bin, nodes/replicas, replicas, zones, point("separate clusters of three"))
+		return b.with(ctx, b.bin, nodes/replicas, replicas, zones, point(separateRings))
 	case "grown":
 		if nodes == replicas {
 			return nil
@@ -153,7 +171,7 @@ func (b *nodeBench) measure(ctx context.Context, part string, nodes int) error {
 					return err
 				}
 			}
-			return point("grown node by node")(clusters)
+			return point(grownRing)(clusters)
 		})
 	}
 	return fmt.Errorf("part %q: want new, grown, separate or before", part)
@@ -291,33 +309,58 @@ func (b *nodeBench) print() {
 	}
 }
 
+// nodeLines are the series that the pictures show, with their legends. Another version appears only in the tables.
+var nodeLines = []struct{ series, legend string }{
+	{newRing, "one cluster, created with this many nodes"},
+	{grownRing, "one cluster, grown from 3 nodes"},
+	{separateRings, "for comparison: separate clusters of 3 nodes, added up"},
+}
+
 // draw writes a picture for each load of one client.
 func (b *nodeBench) draw() error {
 	for i, l := range b.loads {
 		if l.clients != "one" {
 			continue
 		}
-		var lines []any
-		var drawn []string
-		for _, p := range b.points {
-			if slices.Contains(drawn, p.series) {
-				continue
-			}
-			var line plotter.XYs
-			for _, q := range b.points {
-				if q.series == p.series {
-					line = append(line, plotter.XY{X: float64(q.nodes), Y: q.costs[i].perSecond})
-				}
-			}
-			drawn, lines = append(drawn, p.series), append(lines, p.series, line)
-		}
-		p := plot.New()
-		p.Title.Text, p.X.Label.Text, p.Y.Label.Text = l.name+", with a tenth of a core for each node", "nodes", "operations per second"
-		p.Legend.Top, p.Legend.Left, p.Y.Min = true, true, 0
 		path := strings.TrimSuffix(b.picture, ".png") + "-" + strings.ToLower(strings.Fields(l.name)[0]) + ".png"
-		if err := errors.Join(plotutil.AddLinePoints(p, lines...), p.Save(18*vg.Centimeter, 11*vg.Centimeter, path)); err != nil {
+		if err := b.drawLoad(path, i); err != nil {
 			return fmt.Errorf("cannot draw %s: %w", path, err)
 		}
 	}
 	return nil
+}
+
+// drawLoad draws the throughput of b.loads[load] against the number of nodes.
+func (b *nodeBench) drawLoad(path string, load int) error {
+	p := plot.New()
+	p.Title.Text = fmt.Sprintf("Kvasir's throughput by cluster size: %s\nEach node is limited to %d%% of a CPU core. One Go client, %d replicas, %d-byte values",
+		b.loads[load].description(), 100*nodeQuota/nodePeriod, replicas, smallValue)
+	p.X.Label.Text = "number of nodes"
+	p.Y.Label.Text = "operations per second"
+	p.Legend.Top, p.Legend.Left = true, true
+	p.Legend.Padding = vg.Millimeter
+
+	var lines []any
+	var ticks plot.ConstantTicks
+	for _, line := range nodeLines {
+		var points plotter.XYs
+		for _, point := range b.points {
+			if point.series == line.series {
+				points = append(points, plotter.XY{X: float64(point.nodes), Y: point.costs[load].perSecond})
+				ticks = append(ticks, plot.Tick{Value: float64(point.nodes), Label: strconv.Itoa(point.nodes)})
+			}
+		}
+		if len(points) > 0 {
+			lines = append(lines, line.legend, points)
+		}
+	}
+	if len(lines) == 0 {
+		return nil
+	}
+	if err := plotutil.AddLinePoints(p, lines...); err != nil {
+		return err
+	}
+	p.X.Tick.Marker = ticks
+	p.Y.Min = 0
+	return savePicture(p, 20*vg.Centimeter, 12*vg.Centimeter, path)
 }

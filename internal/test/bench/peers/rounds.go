@@ -47,9 +47,15 @@ func measureRounds(ctx context.Context, args []string) error {
 			return errors.Join(err, b.leftover)
 		}
 	}
+	return errors.Join(b.leftover, b.draw())
+}
+
+func (b *roundBench) draw() error {
+	const title = "Kvasir's throughput compared with Redis (appendfsync always) and etcd\n" +
+		"Blue: no network delay. Orange: a round trip of 1 ms between the replicas of each store"
+	const unit = "Kvasir's throughput divided by the other store's (above 1, Kvasir is faster)"
 	slices.Reverse(b.ratios) // the first one is drawn at the bottom
-	return errors.Join(b.leftover, drawBars(b.picture, "Linearizable requests, against Redis with appendfsync always and against etcd", "Kvasir's rate over the other one's",
-		[2]string{"loopback", "1 ms"}, b.ratios, func(ratio float64) string { return fmt.Sprintf("%.2f", ratio) }))
+	return drawBars(b.picture, title, unit, [2]string{"no delay:", "1 ms:"}, b.ratios, func(ratio float64) string { return fmt.Sprintf("%.2f", ratio) })
 }
 
 // note keeps a ratio for the picture, and returns its text.
@@ -156,10 +162,10 @@ func (b *roundBench) besideRedis(ctx context.Context, delay time.Duration) error
 				return err
 			}
 			ratio := c[0].perSecond / c[1].perSecond
-			t.add(l.name, number(c[0].perSecond), number(c[1].perSecond), b.note(l.name, delay, ratio), number(c[0].cpuMicros), number(median(bytes)))
+			t.add(l.name, number(c[0].perSecond), number(c[1].perSecond), b.note("Redis: "+l.name, delay, ratio), number(c[0].cpuMicros), number(median(bytes)))
 			logs += math.Log(ratio)
 		}
-		t.add("geometric mean", "", "", b.note("geometric mean of these", delay, math.Exp(logs/float64(len(redisLoads)))), "", "")
+		t.add("geometric mean", "", "", b.note("Redis: geometric mean of the above", delay, math.Exp(logs/float64(len(redisLoads)))), "", "")
 		printTable(t, "Beside a Redis that syncs each write and waits for no replica, %s: medians of %d runs", between(delay), b.settings.rounds)
 		return nil
 	})
@@ -175,7 +181,7 @@ func (b *roundBench) besideWait(ctx context.Context, delay time.Duration) error 
 		}
 		t := &table{rows: [][]string{{"per second", "Kvasir", "Redis", "ratio"}}}
 		for _, bar := range c.bars {
-			t.add(bar.name, number(bar.kvasir), number(bar.other), b.note(bar.name+" of one key, Redis with WAIT", delay, bar.kvasir/bar.other))
+			t.add(bar.name, number(bar.kvasir), number(bar.other), b.note("Redis with WAIT 1: "+bar.name+" on one key", delay, bar.kvasir/bar.other))
 		}
 		printTable(t, "Beside a Redis that syncs each write and gets WAIT 1 after it, %s: medians of %d runs", between(delay), b.settings.rounds)
 		return err
@@ -205,7 +211,7 @@ func (b *roundBench) besideLeader(ctx context.Context, delay time.Duration) erro
 			if err != nil {
 				return err
 			}
-			t.add(l.name, number(1e6/c[0].perSecond), number(1e6/c[1].perSecond), b.note(l.name+", etcd", delay, c[0].perSecond/c[1].perSecond))
+			t.add(l.name, number(1e6/c[0].perSecond), number(1e6/c[1].perSecond), b.note("etcd: "+l.name, delay, c[0].perSecond/c[1].perSecond))
 		}
 		printTable(t, "Beside the leader of etcd, %s: medians of %d runs", between(delay), b.settings.rounds)
 		return nil
