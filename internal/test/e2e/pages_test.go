@@ -17,7 +17,7 @@ import (
 // pages have the commands that a reader has run before, or the files that the page takes for granted. Pages that are missing have only
 // blocks that cannot run.
 var pages = map[string]string{
-	"docs/guides/analytics-replica.md": "kvctl dev --nodes 1 --detach",
+	"docs/guides/analytics-replica.md": `kvctl dev --nodes 1 --detach; sleep() { [ $SECONDS -lt 300 ]; command sleep "$1"; }`,
 	"docs/guides/cache.md":             "kvctl dev --nodes 1 --detach",
 	"docs/guides/job-queue.md":         "kvctl dev --nodes 1 --detach",
 	"docs/guides/lock.md":              "kvctl dev --nodes 1 --detach",
