@@ -28,7 +28,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
-	"github.com/kvasirdb/kvasir/internal/present/view"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -249,17 +248,18 @@ func restoredSettings(ns *backup.Namespace) (settings, feed, limits *adminv1.Nam
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(ns.Settings, &was); err != nil {
 		return nil, nil, nil, fmt.Errorf("the settings of namespace %s cannot be read: %w", ns.Name, err)
 	}
-	if f := was.GetFeed(); f != nil {
-		feed, was.Feed = &adminv1.NamespaceSettings{FeedMs: &f.KeepMs, FeedValues: new(!f.KeysOnly)}, nil
+	original, err := topology.NamespaceFromProto(&was)
+	if err != nil {
+		return nil, nil, nil, fmt.Errorf("the settings of namespace %s cannot be read: %w", ns.Name, err)
 	}
-	if l := was.GetLimits(); l != nil {
-		limits = &adminv1.NamespaceSettings{MaxBytes: &l.MaxBytes, Evict: &l.Evict, MaxRatePerNode: &l.MaxRatePerNode}
+	at := func(stage topology.Inheritance) *adminv1.NamespaceSettings {
+		set := original.InheritedAt(topology.ForRestore, stage)
+		if set == (topology.NamespaceSettings{}) {
+			return nil
+		}
+		return set.Proto()
 	}
-	settings = view.SettingsLike(&was)
-	if was.GetProposerRegion() != "" {
-		settings.ProposerRegion = &was.ProposerRegion
-	}
-	return settings, feed, limits, nil
+	return original.Inherited(topology.ForRestore).Proto(), at(topology.AfterRecords), at(topology.AtTheEnd), nil
 }
 
 // partialName returns the name that a namespace has until it is complete. Only the same restore continues with it: another

@@ -24,7 +24,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
-	"github.com/kvasirdb/kvasir/internal/present/view"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -259,8 +258,8 @@ func createBenchNamespace(ctx context.Context, cluster *connect.Connection) (str
 	if err != nil {
 		return "", err
 	}
-	name, settings := BenchPrefix+strings.ToLower(rand.Text()[:8]), view.SettingsLike(t.Portable(model))
-	settings.Conditional, settings.Partition = nil, nil
+	name, settings := BenchPrefix+strings.ToLower(rand.Text()[:8]), t.SettingsLike(model).Proto()
+	settings.Conditional, settings.Partition, settings.ProposerRegion = nil, nil, nil
 	if feed := model.Feed; feed.On() {
 		settings.FeedMs, settings.FeedValues = new(uint64(feed.Keep.Milliseconds())), new(!feed.KeysOnly)
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
-	"github.com/kvasirdb/kvasir/internal/present/view"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -19,8 +18,7 @@ func (p *plan) prepare(ctx context.Context, e *end) (err error) {
 	s := e.at
 	switch ns, model := e.namespace(), e.opposite.namespace(); {
 	case ns == nil:
-		like := view.SettingsLike(model.Proto())
-		err = p.create(ctx, s, e.Namespace, &adminv1.NamespaceSettings{TtlMs: like.TtlMs, Partition: like.Partition})
+		err = p.create(ctx, s, e.Namespace, model.Inherited(topology.ForLink).Proto())
 	case e.emptied:
 		err = p.replace(ctx, s, ns)
 	}
@@ -55,7 +53,7 @@ func (p *plan) create(ctx context.Context, s *side, name string, settings *admin
 
 // replace swaps a namespace with an empty one.
 func (p *plan) replace(ctx context.Context, s *side, ns *topology.Namespace) error {
-	aside, settings := fmt.Sprintf("%.30s-replaced-%s", ns.Name, topology.EpochString(s.t.Epoch)), view.SettingsLike(s.t.Portable(ns))
+	aside, settings := fmt.Sprintf("%.30s-replaced-%s", ns.Name, topology.EpochString(s.t.Epoch)), s.t.SettingsLike(ns).Proto()
 	settings.FeedMs = new(uint64(ns.Feed.Keep.Milliseconds()))
 	if err := p.create(ctx, s, aside, settings); err != nil {
 		return err

@@ -15,7 +15,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
-	"github.com/kvasirdb/kvasir/internal/present/view"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
@@ -130,15 +129,10 @@ func pairUp(ctx context.Context, term *terminal.Terminal, own, peer *side, names
 	}
 	switch there := endOf(theirs); {
 	case theirs == nil:
-		settings := view.SettingsLike(ours.GetNamespace())
-		settings.N, settings.WriteQuorum, settings.ReadQuorum, settings.ReportingPolicy, settings.ReportingCopies, settings.ReportingTimeoutMs = nil, nil, nil, nil, nil, nil
-		if l := ours.GetNamespace().GetLimits(); l != nil {
-			settings.MaxBytes, settings.Evict, settings.MaxRatePerNode = &l.MaxBytes, &l.Evict, &l.MaxRatePerNode
+		var primary topology.Namespace
+		if primary, err = topology.NamespaceFromProto(ours.GetNamespace()); err == nil {
+			err = (&plan{term: term}).create(ctx, peer, namespace, primary.Inherited(topology.ForStandby).Proto())
 		}
-		if feed := own.t.Namespace(namespace).Feed; feed.On() {
-			settings.FeedMs, settings.FeedValues = new(uint64(feed.Keep.Milliseconds())), new(!feed.KeysOnly)
-		}
-		err = (&plan{term: term}).create(ctx, peer, namespace, settings)
 	case there.Role == topology.Unpaired && !peer.IsEmpty(ctx, namespace):
 		keep, err = true, term.Confirm(fmt.Sprintf("Namespace %s of %s has records. Do you want it to refuse writes, and to be replaced?", namespace, peer.name))
 	}

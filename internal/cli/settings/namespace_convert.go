@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -33,12 +35,12 @@ type conversion struct {
 
 func (c *conversion) addFlags(cmd *cobra.Command) {
 	l := cmd.Flags()
-	l.BoolVar(&c.redis, "redis", false, "convert it so that it can do everything; a partition rule stays")
-	l.BoolVar(&c.request.Conditional, "conditional", false, "convert it so that writes can have conditions")
-	l.StringVar(&c.request.Partition, "partition", "", "convert it to another `RULE`: key, prefix:SEPARATOR:COUNT, tag or none")
-	l.BoolVar(&c.request.DryRun, "dry-run", false, "tell what a conversion would change, and change nothing")
+	l.BoolVar(&c.redis, "redis", false, "convert the namespace to the kind redis; an existing partition rule stays")
+	l.BoolVar(&c.request.Conditional, "conditional", false, "convert the namespace so that writes can have conditions")
+	l.StringVar(&c.request.Partition, "partition", "", "convert the namespace to another partition `RULE`: key, prefix:SEPARATOR:COUNT, tag or none")
+	l.BoolVar(&c.request.DryRun, "dry-run", false, "show what a conversion would change, and change nothing")
 	l.Var(terminal.DurationFlag(&c.observe, 10*time.Second, time.Second), "observe", "how long to observe the requests before a conversion that could break some")
-	l.BoolVar(&c.force, "force", false, "convert it although requests that are in use would fail")
+	l.BoolVar(&c.force, "force", false, "convert the namespace even if requests that are in use would fail")
 }
 
 // parse reports whether the flags ask for a conversion. others has the other settings.
@@ -55,11 +57,27 @@ func (c *conversion) parse(cmd *cobra.Command, name string, others *adminv1.Upda
 		return false, terminal.Usagef("--force is only for --redis, --conditional and --partition")
 	case c.redis && r.Partition == "key":
 		return false, errRedisByKey
-	case converts && (set.N != nil || set.GetAutomaticN() || set.WriteQuorum != nil || set.ReadQuorum != nil || set.GetReadOnly() || set.ProposerRegion != nil):
-		return false, terminal.Usagef("a conversion cannot be combined with --n, --w, --r, --read-only or --proposer-region: run one command after the other")
+	case converts:
+		return true, checkCombinable(topology.NamespaceSettingsFromProto(set))
 	default:
-		return converts, nil
+		return false, nil
 	}
+}
+
+// checkCombinable returns an error if some settings cannot be changed by the command that converts a namespace.
+func checkCombinable(set topology.NamespaceSettings) error {
+	apart := slices.DeleteFunc(topology.NamespaceSettingRows(), func(k topology.NamespaceSetting) bool {
+		return k.Change != topology.ChangedApart && k.Change != topology.ChangedAfterCreation
+	})
+	if set.ReadOnly != nil && !*set.ReadOnly {
+		set.ReadOnly = nil // allowing writes needs no waiting
+	}
+	if !slices.ContainsFunc(apart, func(k topology.NamespaceSetting) bool { return k.IsIn(&set) }) {
+		return nil
+	}
+	names := flagNames(apart)
+	last := len(names) - 1
+	return terminal.Usagef("a conversion cannot be combined with %s or %s: run one command after the other", strings.Join(names[:last], ", "), names[last])
 }
 
 var errRedisByKey = terminal.Usagef("--redis cannot be combined with --partition key: with tag, each key without a tag is a partition by itself")
@@ -177,7 +195,7 @@ func (c *conversion) awaitNodes(ctx context.Context) error {
 		return fmt.Errorf("the namespace is converted, but the cluster does not answer: %w", err)
 	}
 	if before := v.Topology.NamespaceByID(c.old.ID); before != nil && before.Name != c.old.Name {
-		c.term.Sayf("the former records take room until you run: kvctl namespace drop %s", before.Name)
+		c.term.Sayf("the former records take disk space until you run: kvctl namespace drop %s", before.Name)
 	}
 	return nil
 }

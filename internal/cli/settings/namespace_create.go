@@ -20,44 +20,45 @@ import (
 const redisValueBytes = "16MiB"
 
 func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	f := &namespaceFlags{}
-	var conditional, database0, redis bool
-	var rule string
+	var set topology.NamespaceSettings
+	var database0, redis bool
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a namespace",
-		Long: `Creates a namespace of one of two kinds. kvctl namespace set converts it later, while it serves.
+		Long: `Creates a namespace. Choose one of three kinds; kvctl namespace set can convert it later, online.
 
-A plain one has the fastest puts and gets, and the last write wins. The defaults are N=3, or the
-number of data nodes until there are three; W and R quorum; read repair blocking, with chance 0;
-hints on; no TTL; reporting off; audit off; feed off.
+plain (no flag) has the fastest puts and gets. Of concurrent writes, the last one wins. The defaults
+are N=3, or the number of data nodes until there are three; W and R quorum; read repair blocking,
+with chance 0; hints on; no TTL; reporting off; audit off; feed off.
 
-One with --redis can do everything: counters, locks, transactions, watches, and the hashes, sets,
-lists, sorted sets and streams of Redis. It is short for --conditional --partition none --feed 10m.
-For programs that use {tags}, add --partition tag, which spreads them over the cluster. For a cache,
-add --max-bytes SIZE --when-full evict; its feed then has no values.
+redis (--redis) supports everything: counters, locks, transactions, watches, and the hashes, sets,
+lists, sorted sets and streams of Redis. It is short for --conditional --partition none --feed 10m,
+so all keys are in one partition, which does not spread over more nodes. If your application uses
+{tags} in its keys, add --partition tag, which spreads the tags over the cluster. For a cache, add
+--max-bytes SIZE --when-full evict; the change feed then stores no values.
 
-With --conditional alone, a write can depend on what is stored, and reads are linearizable. Each
-write is a round of consensus among the key's replicas, so W and R are always quorum. A round takes
-two round trips, or one while the key is busy.
+conditional (--conditional) lets a write depend on the stored value, and has linearizable reads.
+Each write is a round of consensus among the key's replicas, so W and R are always quorum. A round
+takes two round trips, or one while the key is busy.
 
-With --partition, keys that belong together share a vnode, so a scan of them asks only that one. In
-a conditional namespace, a transaction or script within a partition takes one round:
+--partition says which keys are stored together, on the same replicas. A scan within a partition
+asks only those replicas. In a conditional namespace, a transaction or script within a partition
+takes one round. The rules are:
 
-  key          each key is a partition by itself
+  key          each key is a partition by itself (the default)
   prefix:/:2   the key up to its second /, such as user/42/ of user/42/cart
   tag          the part in braces, as in Redis Cluster: 42 of user:{42}:cart
   none         the whole namespace is one partition
 
-With --database-0 the namespace is conditional, too, and becomes database 0 for clients of Redis, so
-that they can use INCR, SET NX, EXPIRE and locks without a SELECT. What they have stored in the
-namespace that was database 0 stays there. Users who have a home keep it (kvctl user set).
-With both flags, it also has the databases 1 to 15, except where a namespace has that number as its
-name, and max_value_bytes rises from its default to 16MiB.
+--database-0 makes the namespace conditional, and makes it database 0 for Redis clients, so that
+they can use INCR, SET NX, EXPIRE and locks without a SELECT. Their existing keys stay in the
+namespace that was database 0 before. Users who have a home namespace keep it (kvctl user set).
+With --redis and --database-0, the namespace also has the databases 1 to 15, except where another
+namespace has that number as its name, and max_value_bytes rises from its default to 16MiB.
 
-A new cluster has the namespace redis as database 0. A new conditional namespace of that name
-replaces it, or keeps its records if it has some. A new namespace playground replaces the one of
-kvctl dev, as long as that has no records.`,
+A new cluster has the namespace redis as database 0. If you create a conditional namespace with that
+name, it replaces the existing one if that is empty, and otherwise keeps the records. Likewise, a
+new namespace playground replaces the empty playground of kvctl dev.`,
 		Example: `  kvctl namespace create orders
   kvctl namespace create events --n 5 --w 40% --r one --read-repair async --ttl 7d
   kvctl namespace create accounts --redis
@@ -65,23 +66,19 @@ kvctl dev, as long as that has no records.`,
   kvctl namespace create shop --feed 24h
   kvctl namespace create redis --redis --database-0`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			settings := f.settings(cmd)
+			settings := set.Proto()
 			if redis {
-				if !cmd.Flags().Changed("partition") {
-					rule = "none"
-				} else if rule == "key" {
+				settings.Partition = cmp.Or(settings.Partition, new("none"))
+				if settings.GetPartition() == "key" {
 					return errRedisByKey
 				}
-				settings.FeedMs = cmp.Or(settings.FeedMs, new(uint64(topology.RedisFeed.Milliseconds())))
-				if settings.GetEvict() && settings.GetFeedMs() > 0 && !cmd.Flags().Changed("feed") { // it would be larger than the cache
+				if settings.GetEvict() && settings.FeedMs == nil { // a feed with values would be larger than the cache
 					settings.FeedValues = cmp.Or(settings.FeedValues, new(false))
 				}
+				settings.FeedMs = cmp.Or(settings.FeedMs, new(uint64(topology.RedisFeed.Milliseconds())))
 			}
-			if conditional || database0 || redis {
+			if database0 || redis {
 				settings.Conditional = new(true)
-			}
-			if rule != "key" {
-				settings.Partition = &rule
 			}
 			if err := refuseToHide(cmd.Context(), cluster, args[0]); err != nil {
 				return err
@@ -111,11 +108,9 @@ kvctl dev, as long as that has no records.`,
 			return printChanged(term, "created", resp.GetNamespace(), resp.GetEpoch(), resp.GetWarnings(), nil)
 		},
 	}
-	f.add(cmd)
-	cmd.Flags().StringVar(&rule, "partition", "key", "the `RULE` for partition keys: key, prefix:SEPARATOR:COUNT, tag or none")
-	cmd.Flags().BoolVar(&conditional, "conditional", false, "let writes have conditions, and make reads linearizable")
-	cmd.Flags().BoolVar(&redis, "redis", false, "make it one Redis database, with collections")
-	cmd.Flags().BoolVar(&database0, "database-0", false, "make it database 0 for clients of Redis; includes --conditional")
+	addSettingFlags(cmd, &set, topology.ChangedAfterCreation)
+	cmd.Flags().BoolVar(&redis, "redis", false, "create a namespace of the kind redis, with collections, transactions and scripts")
+	cmd.Flags().BoolVar(&database0, "database-0", false, "make the namespace database 0 for Redis clients; includes --conditional")
 	return cmd
 }
 
@@ -136,7 +131,7 @@ func refuseToHide(ctx context.Context, cluster *connect.Connection, name string)
 	defer c.Close()
 	for _, err := range c.Scan(ctx, client.Range{Prefix: n.Prefix(), Limit: 1, KeysOnly: true}, client.Namespace(t.Database0()), client.NoSnapshot()) {
 		if err == nil { // an operator may lack the right to read
-			return terminal.Usagef("clients of Redis have keys in database %s of namespace %s, which a namespace %[1]s would hide: choose another name, or empty that database with FLUSHDB", name, t.Database0())
+			return terminal.Usagef("Redis clients have keys in database %s of namespace %s, which a namespace %[1]s would hide: choose another name, or empty that database with FLUSHDB", name, t.Database0())
 		}
 	}
 	return nil

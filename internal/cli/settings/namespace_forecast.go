@@ -81,7 +81,7 @@ func (f *forecast) demand() space.Demand {
 func (f *forecast) check(ctx context.Context) error {
 	sizes, err := connect.NamespaceSizes(ctx, f.cluster, f.t)
 	if err != nil {
-		f.term.Warn("the room for the copy was not checked: %s", err)
+		f.term.Warn("the disk space for the copy was not checked: %s", err)
 	}
 	if f.bytes = sizes[f.old.ID].Bytes; f.wanted.Partition.Groups() && f.bytes > uint64(f.t.Settings.MaxPartitionBytes) {
 		if err := f.scan(ctx); err != nil {

@@ -27,8 +27,8 @@ func NamespacePartitions(term *terminal.Terminal, cluster *connect.Connection) *
 		Long: `Lists the largest and the busiest partitions of all namespaces that have a partition rule.
 
 Sizes are estimates for one replica, which the nodes make in the background. They include deleted
-records until these are collected. At max_partition_bytes (kvctl config show), a partition takes no
-more records. Rates count keys and scans, in a sample of the last 10 to 20 seconds.`,
+records until garbage collection removes them. At max_partition_bytes (kvctl config show), a
+partition refuses more records. Rates count keys and scans, in a sample of the last 10 to 20 seconds.`,
 		Example: `  kvctl namespace partitions
   kvctl namespace partitions --limit 50 -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -3,6 +3,7 @@ package settings
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
@@ -15,7 +16,7 @@ import (
 )
 
 func NamespaceSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
-	f := &namespaceFlags{}
+	var set topology.NamespaceSettings
 	var ifEpoch uint64
 	var allowEventual, wait bool
 	kind := &conversion{term: term, cluster: cluster}
@@ -24,12 +25,12 @@ func NamespaceSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 		Short: "Change the settings of a namespace",
 		Long: `Changes the given settings, and keeps the others.
 
---redis, --conditional and --partition give the namespace another kind, as in kvctl namespace
-create. An operation copies its records while it serves, and then holds its requests for about a
-second. The command waits for that. The disks need room for the copy, and the switch needs every
-node. If the copy cannot keep up with the writes, these are slowed down until the switch. The former
-records stay in NAME-before until you drop that. With --redis, default also becomes database 0 for
-Redis clients, as long as the namespace redis of a new cluster has no records.
+--redis, --conditional and --partition convert the namespace to another kind (see kvctl namespace
+create). An operation copies the records online, and then pauses requests for about a second to
+switch to the copy. The command waits for the switch. The nodes need disk space for the copy, and
+the switch needs every node. If the copy cannot keep up, writes are slowed down until the switch.
+The old records stay in the namespace NAME-before until you drop it. With --redis, default also
+becomes database 0 for Redis clients, if the namespace redis of a new cluster has no records.
 
 A conversion that splits partitions first observes the requests for 10 s. If some of them would fail
 afterwards, it is refused unless you add --force, and the message names a rule that works. --dry-run
@@ -53,12 +54,12 @@ block fails the write at its deadline, and degrade evicts the copy after --repor
 reports are refused until it has caught up. With best_effort no write waits, and no report is exact.
 --reporting-copies alone means block. See kvctl reporting status.
 
-With --audit, nodes that have an audit log (kvnode --audit.file) note in it who wrote which
-namespace's records (writes), or also who read them (all). Refused requests are always noted.
+With --audit, nodes that have an audit log (kvnode --audit.file) record who wrote the namespace's
+records (writes), or also who read them (all). Refused requests are always recorded.
 
-With --feed, the replicas keep a log of changes for so long, which kvctl watch reads. The log begins
+With --feed, the replicas keep a change feed for that long, which kvctl watch reads. The feed begins
 when it is turned on, and --feed off deletes it. With --feed-values=false it has only keys and
-versions, and takes less space. The setting max_feed_bytes limits the logs of each node.
+versions, and takes less disk space. The setting max_feed_bytes limits the feeds of each node.
 
 With --read-only, all writes are refused until --read-only=false. The command needs every node that
 has slots, and compares the keys of all replicas. Once it has succeeded, a backup or export has
@@ -69,8 +70,8 @@ of them is alive: choose the one where most writes come from.
 
 With --max-bytes, writes that add data are refused at that size, until keys are deleted or expire.
 With --when-full evict the namespace is a cache instead: the records that were written longest ago
-are deleted to make room, whatever they are. With --max-rate-per-node, further requests are delayed,
-and then refused.
+are deleted to free space, even if they have no TTL. With --max-rate-per-node, requests above the
+rate are delayed, and then refused.
 
 --if-changed-epoch protects against changes by others: the change is refused, with exit code 5,
 unless the namespace was last changed in that epoch (see kvctl namespace show).`,
@@ -86,7 +87,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
   kvctl namespace set orders --reporting degrade --reporting-timeout 200ms`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r := &adminv1.UpdateNamespaceRequest{
-				Name: args[0], Settings: f.settings(cmd), IfChangedEpoch: ifEpoch, AllowEventual: allowEventual,
+				Name: args[0], Settings: set.Proto(), IfChangedEpoch: ifEpoch, AllowEventual: allowEventual,
 			}
 			if converts, err := kind.parse(cmd, args[0], r); err != nil {
 				return err
@@ -98,9 +99,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 				return offerDefaultToRedis(cmd.Context(), term, cluster)
 			}
 			if proto.Size(r.GetSettings()) == 0 {
-				return terminal.Usagef("no setting is given: want at least one of --redis, --conditional, --partition, --n, --w, --r, --read-repair, --repair-chance, --hints, --ttl, " +
-					"--reporting, --reporting-copies, --reporting-timeout, --audit, --feed, --feed-values, --read-only, " +
-					"--proposer-region, --max-bytes, --when-full, --max-rate-per-node")
+				return terminal.Usagef("no setting is given: want at least one of --redis, %s", strings.Join(flagNames(topology.NamespaceSettingRows()), ", "))
 			}
 			resp, err := cluster.Leader().UpdateNamespace(cmd.Context(), r)
 			if err != nil {
@@ -109,7 +108,7 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			if resp.GetNamespace().GetReporting().GetCopies() > 0 {
 				warnNoReporting(cmd.Context(), term, cluster)
 			}
-			if f.readOnly {
+			if r.GetSettings().GetReadOnly() {
 				if err := settleReadOnly(cmd.Context(), term, cluster, args[0], resp.GetEpoch()); err != nil {
 					return terminal.Reworded(err, "namespace %s is set to read-only, but a copy of it may still miss writes: %s. "+
 						"Run the command again, or allow writes with --read-only=false", args[0], err)
@@ -121,11 +120,10 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
 			return printChanged(term, "changed", resp.GetNamespace(), resp.GetEpoch(), resp.GetWarnings(), resp.GetOperation())
 		},
 	}
-	f.add(cmd)
+	addSettingFlags(cmd, &set, topology.ChangedByConversion)
 	kind.addFlags(cmd)
-	cmd.Flags().BoolVar(&f.readOnly, "read-only", false, "refuse all writes; --read-only=false allows them again")
-	cmd.Flags().BoolVar(&allowEventual, "allow-eventual", false, "with --n: allow that strong reads become weaker")
-	cmd.Flags().BoolVar(&wait, "wait", false, "with --n, --w or --r: "+operation.WaitWords+"; a conversion does unless it is --wait=false")
+	cmd.Flags().BoolVar(&allowEventual, "allow-eventual", false, "with --n: allow strong reads to become weaker")
+	cmd.Flags().BoolVar(&wait, "wait", false, "with --n, --w or --r: "+operation.WaitWords+"; a conversion waits unless you give --wait=false")
 	cmd.Flags().Uint64Var(&ifEpoch, "if-changed-epoch", 0, "refuse the change unless the namespace was last changed in this epoch; 0 for any")
 	return cmd
 }

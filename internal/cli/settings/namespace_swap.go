@@ -22,9 +22,9 @@ func NamespaceSwap(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 	var allowDifferences bool
 	cmd := &cobra.Command{
 		Use:   "swap NAME OTHER",
-		Short: "Have two namespaces change places",
-		Long: `Exchanges the names of two namespaces, in one epoch: who reads and writes NAME then uses the records
-and settings of OTHER. The rights of users stay with the names. Do it again to go back.
+		Short: "Exchange the names of two namespaces",
+		Long: `Exchanges the names of two namespaces atomically. Clients that read and write NAME then use the
+records and settings of OTHER. The permissions of users stay with the names. Swap again to go back.
 
 A swap copies nothing. To give a namespace another kind, use kvctl namespace set.
 

@@ -24,7 +24,7 @@ func TestSizesThatAreMissingAreNamed(t *testing.T) {
 		if r := f.Run("namespace", "ls").Want(t, 0, "default", "the sizes are not available: node1: it is busy"); strings.Contains(r.Stdout, "SIZE") {
 			t.Errorf("an estimate stands for the counted size:\n%s", r.Stdout)
 		}
-		f.Run("namespace", "set", "default", "--conditional").Want(t, 0, "the room for the copy was not checked: node1: it is busy")
+		f.Run("namespace", "set", "default", "--conditional").Want(t, 0, "the disk space for the copy was not checked: node1: it is busy")
 	})
 }
 

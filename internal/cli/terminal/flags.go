@@ -3,7 +3,6 @@ package terminal
 import (
 	"errors"
 	"fmt"
-	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -63,13 +62,7 @@ func (f *EndpointsFlag) Replace(all []string) error {
 
 // QuorumFlag is a count, a percentage, one, quorum or all.
 func QuorumFlag(target *string) pflag.Value {
-	return Parsed(target, "quorum", func(s string) (string, error) {
-		spec, err := quorum.Parse(s)
-		if err == nil && spec.IsZero() {
-			err = errors.New("want a count (2), a percentage (40%), one, quorum or all")
-		}
-		return spec.String(), err
-	})
+	return Parsed(target, "quorum", quorum.Normalize)
 }
 
 // DurationFlag is a duration in whole milliseconds, at least least.
@@ -99,33 +92,17 @@ func TimeFlag(target *time.Time) pflag.Value {
 	})
 }
 
-// OnOffFlag is on or off.
-func OnOffFlag(target *bool) pflag.Value {
-	return Parsed(target, "on|off", func(s string) (bool, error) {
-		if s != "on" && s != "off" {
-			return false, errors.New("want on or off")
-		}
-		return s == "on", nil
-	})
-}
-
 // RepairFlag is a setting of read repair. The client library and the topology use the same numbers.
-func RepairFlag[T client.ReadRepair | topology.ReadRepair](target *T) pflag.Value {
-	return Parsed(target, "mode", func(s string) (T, error) {
+func RepairFlag(target *client.ReadRepair) pflag.Value {
+	return Parsed(target, "mode", func(s string) (client.ReadRepair, error) {
 		r, err := topology.ParseReadRepair(s)
-		return T(r), err
+		return client.ReadRepair(r), err
 	})
 }
 
 // ChanceFlag is a share, at most 100%.
 func ChanceFlag(target *float64) pflag.Value {
-	return Parsed(target, "chance", func(s string) (float64, error) {
-		p, err := parse.Share(s)
-		if err == nil && p > 1 {
-			err = errors.New("want 100% or less")
-		}
-		return p, err
-	})
+	return Parsed(target, "chance", parse.Chance)
 }
 
 // SizeFlag is a number of bytes, at most most.
@@ -141,18 +118,7 @@ func SizeFlag(target *int, most int) pflag.Value {
 
 // CountFlag is a whole number between two limits.
 func CountFlag(target *int, least, most int) pflag.Value {
-	return Parsed(target, "count", func(s string) (int, error) {
-		n, err := strconv.Atoi(s)
-		switch {
-		case err != nil && most < math.MaxInt:
-			return 0, fmt.Errorf("want a whole number from %d to %d", least, most)
-		case err != nil || n < least && most == math.MaxInt:
-			return 0, fmt.Errorf("want a whole number, %d or more", least)
-		case n < least || n > most:
-			return 0, fmt.Errorf("want %d to %d", least, most)
-		}
-		return n, nil
-	})
+	return Parsed(target, "count", func(s string) (int, error) { return parse.Count(s, least, most) })
 }
 
 // Excludes refuses a flag together with any of others.

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 )
@@ -34,7 +35,7 @@ type ConditionFlags struct {
 	version         client.Version
 }
 
-const QuorumWords = `a count (2), a percentage of N (40%), one, quorum or all`
+const QuorumWords = quorum.Words
 
 func (f *RecordFlags) AddNamespace(cmd *cobra.Command) {
 	cmd.Flags().VarP(NameFlag(&f.Namespace, topology.DefaultNamespace), "namespace", "n", "namespace of the keys")

@@ -100,11 +100,10 @@ func adoptSettings(s *clusterstate.State, ns topology.Namespace, peer *adminv1.G
 	if err != nil {
 		return nil, err
 	}
-	if ns.SameRetention(&primary) && ns.Audit >= primary.Audit {
+	ns, changed := ns.Following(&primary)
+	if !changed {
 		return nil, nil
 	}
-	ns.TTL, ns.Limits.MaxBytes, ns.Limits.Evict = primary.TTL, primary.Limits.MaxBytes, primary.Limits.Evict
-	ns.Audit = max(ns.Audit, primary.Audit)
 	return newCommand(s, ns.Name, "takes over the settings of its primary in cluster "+ns.Standby.Peer).update(ns).Command, nil
 }
 

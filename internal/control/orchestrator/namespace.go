@@ -188,44 +188,6 @@ func observeNamespace(t *topology.Topology, op *clusterstate.Operation, v view) 
 	return out
 }
 
-// settings converts the settings of a request.
-func settings(pb *adminv1.NamespaceSettings) topology.NamespaceSettings {
-	var out topology.NamespaceSettings
-	if pb == nil {
-		return out
-	}
-	if pb.N != nil {
-		out.N = new(int(pb.GetN()))
-	}
-	out.W, out.R, out.RepairChance, out.Hints = pb.WriteQuorum, pb.ReadQuorum, pb.RepairChance, pb.Hints
-	if pb.ReadRepair != nil {
-		out.ReadRepair = new(topology.ReadRepair(pb.GetReadRepair()))
-	}
-	if pb.TtlMs != nil {
-		out.TTL = new(time.Duration(pb.GetTtlMs()) * time.Millisecond)
-	}
-	if pb.ReportingPolicy != nil {
-		out.Reporting = new(topology.ReportingPolicy(pb.GetReportingPolicy()))
-	}
-	if pb.ReportingCopies != nil {
-		out.ReportingCopies = new(int(pb.GetReportingCopies()))
-	}
-	if pb.ReportingTimeoutMs != nil {
-		out.ReportingTimeout = new(time.Duration(pb.GetReportingTimeoutMs()) * time.Millisecond)
-	}
-	if pb.Audit != nil {
-		out.Audit = new(topology.AuditMode(pb.GetAudit()))
-	}
-	if pb.FeedMs != nil {
-		out.Feed = new(time.Duration(min(pb.GetFeedMs(), uint64(2*topology.MaxFeed.Milliseconds()))) * time.Millisecond)
-	}
-	out.Conditional, out.Partition, out.FeedValues, out.ReadOnly = pb.Conditional, pb.Partition, pb.FeedValues, pb.ReadOnly
-	out.ProposerRegion = pb.ProposerRegion
-	out.MaxBytes, out.Evict, out.MaxRatePerNode = pb.MaxBytes, pb.Evict, pb.MaxRatePerNode
-	out.AutomaticN = pb.GetAutomaticN()
-	return out
-}
-
 // changeNamespace makes a change, and gives the nodes a moment to learn of it. Clients of Redis and HTTP send no epoch, so a node would
 // otherwise refuse a namespace that their script has just created.
 func (o *Orchestrator) changeNamespace(ctx context.Context, decide func(*clusterstate.State) (*topologyv1.Command, error)) (applied, error) {
@@ -246,7 +208,7 @@ func (o *Orchestrator) changeNamespace(ctx context.Context, decide func(*cluster
 func (s controlService) CreateNamespace(ctx context.Context, r *adminv1.CreateNamespaceRequest) (*adminv1.CreateNamespaceResponse, error) {
 	var warnings []string
 	a, err := s.o.changeNamespace(ctx, func(state *clusterstate.State) (cmd *topologyv1.Command, err error) {
-		set := settings(r.GetSettings())
+		set := topology.NamespaceSettingsFromProto(r.GetSettings())
 		isCache := r.GetSettings().GetEvict() // its feed would be larger than its records
 		if set.Feed == nil && !isCache && state.Topology.Settings.Backup.Archives(r.GetName()) {
 			set.Feed = new(topology.ArchiveFeed)
@@ -268,7 +230,7 @@ func (s controlService) UpdateNamespace(ctx context.Context, r *adminv1.UpdateNa
 			return nil, kverror.Errorf(codes.Aborted, kverror.ReasonNamespaceChanged, "namespace %s has changed since you read it, in epoch %s", ns.Name, topology.EpochString(ns.ChangedEpoch)).
 				With("namespace", ns.Name).With("changed_epoch", ns.ChangedEpoch)
 		}
-		set := settings(r.GetSettings())
+		set := topology.NamespaceSettingsFromProto(r.GetSettings())
 		if err := checkNotGrowing(state, r.GetName(), set); err != nil {
 			return nil, err
 		}

@@ -84,3 +84,71 @@ func Plural[T int | int64 | uint64](n T, noun string) string {
 	}
 	return humanize.Comma(int64(n)) + " " + noun + "s"
 }
+
+// WholeMillis is Duration for a number of whole milliseconds.
+func WholeMillis(s string) (time.Duration, error) {
+	d, err := Duration(s)
+	if err == nil && d%time.Millisecond != 0 {
+		err = errors.New("want whole milliseconds")
+	}
+	return d, err
+}
+
+// Chance reads a Share of at most 100%.
+func Chance(s string) (float64, error) {
+	p, err := Share(s)
+	if err == nil && p > 1 {
+		err = errors.New("want 100% or less")
+	}
+	return p, err
+}
+
+// Count reads a whole number between two limits.
+func Count(s string, least, most int) (int, error) {
+	n, err := strconv.Atoi(s)
+	switch {
+	case err != nil && most < math.MaxInt:
+		return 0, fmt.Errorf("want a whole number from %d to %d", least, most)
+	case err != nil || (n < least && most == math.MaxInt):
+		return 0, fmt.Errorf("want a whole number, %d or more", least)
+	case n < least || n > most:
+		return 0, fmt.Errorf("want %d to %d", least, most)
+	}
+	return n, nil
+}
+
+// DurationText writes a duration for people, with at most two parts: 90 µs, 1.5 ms, 12 s, 3 m 5 s, 7 d.
+func DurationText(d time.Duration) string {
+	switch {
+	case d < 0:
+		return "-" + DurationText(-d)
+	case d == 0:
+		return "0 s"
+	case d < time.Millisecond:
+		return fmt.Sprintf("%d µs", d.Microseconds())
+	case d < 100*time.Millisecond:
+		return fmt.Sprintf("%.1f ms", d.Seconds()*1e3)
+	case d < time.Second:
+		return fmt.Sprintf("%d ms", d.Milliseconds())
+	case d < time.Minute:
+		return strings.TrimSuffix(fmt.Sprintf("%.1f", d.Seconds()), ".0") + " s"
+	}
+	for _, u := range []struct {
+		big, small         time.Duration
+		bigName, smallName string
+	}{
+		{24 * time.Hour, time.Hour, "d", "h"},
+		{time.Hour, time.Minute, "h", "m"},
+		{time.Minute, time.Second, "m", "s"},
+	} {
+		if d < u.big {
+			continue
+		}
+		out := fmt.Sprintf("%d %s", d/u.big, u.bigName)
+		if rest := d % u.big / u.small; rest > 0 {
+			out += fmt.Sprintf(" %d %s", rest, u.smallName)
+		}
+		return out
+	}
+	return d.String()
+}

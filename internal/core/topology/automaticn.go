@@ -70,10 +70,15 @@ func (t *Topology) nChoiceAfter(ns *Namespace, set NamespaceSettings) NChoice {
 // if the record says so.
 func (t *Topology) Portable(ns *Namespace) *topologyv1.Namespace {
 	pb := ns.Proto()
-	if ns.N < DefaultN && !t.HasAutomaticN(ns) {
-		pb.NChoice = topologyv1.NChoice(NChosen)
-	}
+	pb.NChoice = topologyv1.NChoice(t.portableNChoice(ns))
 	return pb
+}
+
+func (t *Topology) portableNChoice(ns *Namespace) NChoice {
+	if ns.N < DefaultN && !t.HasAutomaticN(ns) {
+		return NChosen
+	}
+	return ns.NChoice
 }
 
 // Growth returns the next change of a namespace that LacksReplicas. Usually that is its new N. But W=1 and R=1, for example, give strong

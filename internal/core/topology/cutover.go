@@ -158,11 +158,6 @@ func (ns Namespace) WithKindOf(other *Namespace) Namespace {
 	return ns
 }
 
-// SameRetention reports whether two namespaces have the same settings for how long records stay, and how many.
-func (ns *Namespace) SameRetention(other *Namespace) bool {
-	return ns.TTL == other.TTL && ns.Limits.MaxBytes == other.Limits.MaxBytes && ns.Limits.Evict == other.Limits.Evict
-}
-
 // Converted returns a namespace as a conversion would leave it. An empty rule stands for the one that it has. Errors are *Refusal.
 func (t *Topology) Converted(name string, conditional bool, rule string) (Namespace, error) {
 	old := t.Namespace(name)
@@ -233,7 +228,8 @@ func (t *Topology) unusedName(name, word string) string {
 func (t *Topology) NewReplacement(of, kind *Namespace) Namespace {
 	ns := of.WithKindOf(kind)
 	ns.Name, ns.Replaces, ns.LeastWriteAcks = t.unusedName(of.Name, "next"), of.ID, ns.Need(ns.W)
-	ns.Feed, ns.Limits, ns.ReadOnly, ns.Standby, ns.Cutover, ns.CopierTerm, ns.Floor, ns.Origin = Feed{}, Limits{}, false, Standby{}, NoCutover, 0, 0, 0
+	ns.Standby, ns.Cutover, ns.CopierTerm, ns.Floor, ns.Origin = Standby{}, NoCutover, 0, 0, 0
+	ns.resetLateSettings()
 	return ns
 }
 
@@ -243,8 +239,9 @@ func (t *Topology) Replaced(old, replacement *Namespace) (before, next Namespace
 	before, next = *old, old.WithKindOf(replacement)
 	next.ID, next.W, next.R, next.LeastWriteAcks = replacement.ID, replacement.W, replacement.R, replacement.LeastWriteAcks
 	next.Cutover, next.CopierTerm, next.Origin = NoCutover, 0, old.Lineage()
+	before.resetLateSettings()
 	before.Name, before.ReadOnly, before.Origin = t.unusedName(old.Name, "before"), true, replacement.ID
-	before.Cutover, before.CopierTerm, before.Standby, before.Limits, before.Feed = NoCutover, 0, Standby{}, Limits{}, Feed{}
+	before.Cutover, before.CopierTerm, before.Standby = NoCutover, 0, Standby{}
 	return before, next, t.Access.exchanged(old.ID, replacement.ID)
 }
 
@@ -285,7 +282,7 @@ func (t *Topology) checkCopiedSettings(old, wanted *Namespace) error {
 		return t.CheckNoCopier(old, "get these settings")
 	case old.Standby.Role == Primary && (!wanted.Feed.On() || wanted.Feed.KeysOnly):
 		return t.checkUnpaired(old, "lose its feed with values")
-	case old.Standby.Role == Following && !wanted.SameRetention(old):
+	case old.Standby.Role == Following && !wanted.sameFollowedSettings(old):
 		return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf(
 			"namespace %s is a standby, and follows the TTL and the size limit of its primary: change them in cluster %s",
 			old.Name, old.Standby.Peer), "namespace", old.Name)

@@ -50,17 +50,13 @@ func (ns *Namespace) Cover() quorum.Cover {
 	return ns.Layout.Cover(ns.W, ns.N)
 }
 
-func (set NamespaceSettings) applyToFeed(f *Feed) error {
-	assign(&f.Keep, set.Feed)
+// checkFeed returns a refusal if the settings have made an impossible feed.
+func (set NamespaceSettings) checkFeed(f Feed) error {
 	switch {
 	case f.Keep == 0 && set.FeedValues != nil:
 		return Refuse(Invalid, "BAD_FEED", "the namespace has no feed that could keep values: say how long changes are kept, as with --feed 24h", "field", "feed_values")
-	case f.Keep == 0:
-		*f = Feed{}
-	case f.Keep < MinFeed || f.Keep > MaxFeed:
+	case f.Keep != 0 && (f.Keep < MinFeed || f.Keep > MaxFeed):
 		return Refuse(Invalid, "BAD_FEED", fmt.Sprintf("changes are to be kept for %s: want 1m to 366d, or off", f.Keep), "field", "feed_ms", "value", f.Keep)
-	case set.FeedValues != nil:
-		f.KeysOnly = !*set.FeedValues
 	}
 	return nil
 }

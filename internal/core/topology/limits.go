@@ -69,14 +69,6 @@ func (l Limits) proto() *topologyv1.NamespaceLimits {
 	return &topologyv1.NamespaceLimits{MaxBytes: l.MaxBytes, Evict: l.Evict, MaxRatePerNode: l.MaxRatePerNode}
 }
 
-func (set NamespaceSettings) applyToLimits(l *Limits) {
-	if assign(&l.MaxBytes, set.MaxBytes); l.MaxBytes == 0 {
-		l.Evict = false // a size that is set later must not evict by surprise
-	}
-	assign(&l.Evict, set.Evict)
-	assign(&l.MaxRatePerNode, set.MaxRatePerNode)
-}
-
 func (t *Topology) checkLimits(ns *Namespace) error {
 	switch l := ns.Limits; {
 	case l.MaxBytes > 0 && l.MaxBytes < leastMaxBytes:

@@ -189,36 +189,6 @@ func (ns *Namespace) validate() error {
 	return nil
 }
 
-// NamespaceSettings are the settings that people can give to a namespace. Nil fields keep their
-// value, or have the default when the namespace is created.
-type NamespaceSettings struct {
-	N            *int
-	W, R         *string
-	ReadRepair   *ReadRepair
-	RepairChance *float64
-	Hints        *bool
-	TTL          *time.Duration
-	// Reporting is the policy. The other two can be set without it if there is a policy.
-	Reporting        *ReportingPolicy
-	ReportingCopies  *int
-	ReportingTimeout *time.Duration
-	Audit            *AuditMode
-	// Conditional and Partition are only for new namespaces.
-	Conditional *bool
-	Partition   *string
-	// Feed is how long changes are kept, 0 for not at all.
-	Feed       *time.Duration
-	FeedValues *bool
-	ReadOnly   *bool
-	// ProposerRegion is only for conditional namespaces.
-	ProposerRegion *string
-	// These are the fields of Limits.
-	MaxBytes, MaxRatePerNode *uint64
-	Evict                    *bool
-	// AutomaticN lets N grow with the cluster. If N is given, too, it holds only until then.
-	AutomaticN bool
-}
-
 // DefaultN is the default N, if there are enough nodes and no regions.
 const DefaultN = 3
 
@@ -240,11 +210,10 @@ func (t *Topology) NewNamespace(name string, set NamespaceSettings) (ns Namespac
 	if set.N == nil && !set.AutomaticN {
 		ns.NChoice = t.DefaultNChoice(&ns)
 	}
-	ns.Conditional = set.Conditional != nil && *set.Conditional
-	ns.OneRoundTrip = ns.Conditional
 	if err := set.applyTo(&ns); err != nil {
 		return ns, nil, err
 	}
+	ns.OneRoundTrip = ns.Conditional
 	if err := t.checkNamespace(&ns); err != nil {
 		return ns, nil, err
 	}
@@ -425,54 +394,7 @@ func (t *Topology) DroppableNamespace(name string) (*Namespace, error) {
 
 // errIsDatabase0 refuses to take a namespace away from clients of Redis.
 func errIsDatabase0(name string) *Refusal {
-	return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf("namespace %s is database 0 for clients of Redis: first choose another one with kvctl config set %s NAME, or - for namespace default", name, KeyDatabase0), "namespace", name)
-}
-
-func (set NamespaceSettings) applyTo(ns *Namespace) error {
-	if set.Partition != nil {
-		rule, err := partition.Parse(*set.Partition)
-		if err != nil {
-			return Refuse(Invalid, "BAD_PARTITION", err.Error(), "field", "partition")
-		}
-		ns.Partition = rule
-	}
-	assign(&ns.N, set.N)
-	for _, q := range []struct {
-		field, flag string
-		value       *string
-		spec        *quorum.Spec
-	}{{"write_quorum", "W", set.W, &ns.W}, {"read_quorum", "R", set.R, &ns.R}} {
-		if q.value == nil {
-			continue
-		}
-		spec, err := quorum.Parse(*q.value)
-		if err == nil && spec.IsZero() {
-			err = fmt.Errorf("bad quorum \"\": want a count (2), a percent (40%%), one, quorum or all")
-		}
-		if err != nil {
-			return Refuse(Invalid, "BAD_QUORUM", q.flag+": "+err.Error(), "field", q.field, "value", *q.value)
-		}
-		*q.spec = spec
-	}
-	assign(&ns.ReadRepair, set.ReadRepair)
-	assign(&ns.RepairChance, set.RepairChance)
-	assign(&ns.Hints, set.Hints)
-	assign(&ns.TTL, set.TTL)
-	assign(&ns.Audit, set.Audit)
-	assign(&ns.ReadOnly, set.ReadOnly)
-	assign(&ns.ProposerRegion, set.ProposerRegion)
-	set.applyToLimits(&ns.Limits)
-	if err := set.applyToFeed(&ns.Feed); err != nil {
-		return err
-	}
-	return set.applyToReporting(&ns.Reporting)
-}
-
-// assign changes a field if a value was given for it.
-func assign[T any](field, given *T) {
-	if given != nil {
-		*field = *given
-	}
+	return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf("namespace %s is database 0 for Redis clients: first choose another one with kvctl config set %s NAME, or - for namespace default", name, KeyDatabase0), "namespace", name)
 }
 
 // checkNamespace returns a refusal if a setting is out of range or there are too few nodes.

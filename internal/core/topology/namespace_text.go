@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 )
 
@@ -21,40 +22,43 @@ func (ns *Namespace) Unusual() []string {
 
 // ChangesFrom returns a phrase for each setting, apart from N, that differs from that of another namespace.
 func (ns *Namespace) ChangesFrom(old *Namespace) (phrases []string) {
-	before := old.phrases()
-	for i, phrase := range ns.phrases() {
-		if phrase != before[i] {
-			phrases = append(phrases, phrase)
+	for _, k := range namespaceSettings {
+		if k.phrase != nil && k.phrase(ns) != k.phrase(old) {
+			phrases = append(phrases, k.phrase(ns))
 		}
 	}
 	return phrases
 }
 
-// phrases has a phrase for each setting, always in the same order.
-func (ns *Namespace) phrases() []string {
-	either := func(on bool, yes, no string) string {
-		if on {
-			return yes
+// SettingLines returns labels and texts in turn, which describe the settings of a namespace for people.
+func (ns *Namespace) SettingLines() (lines []string) {
+	for _, k := range namespaceSettings {
+		if k.line == nil {
+			continue
 		}
-		return no
+		if label, text := k.line(ns); text != "" {
+			lines = append(lines, label, text)
+		}
 	}
-	return []string{
-		either(ns.Conditional, "conditional", "not conditional"),
-		"partition rule " + ns.Partition.String(),
-		either(ns.ReadOnly, "read-only", "writable"),
-		either(ns.ProposerRegion != "", "region "+ns.ProposerRegion+" proposes", "any region proposes"),
-		ns.Limits.SizeText(),
-		ns.Limits.RateText(),
-		"writes wait for " + quorumText(ns.W, ns.N),
-		"reads ask " + quorumText(ns.R, ns.N),
-		"read repair " + ns.ReadRepair.String(),
-		fmt.Sprintf("%.4g%% of the reads compare all replicas", 100*ns.RepairChance),
-		either(ns.Hints, "hints", "no hints"),
-		either(ns.TTL > 0, "records expire after "+spanText(ns.TTL), "records do not expire"),
-		either(ns.Feed.On(), "a feed of "+spanText(ns.Feed.Keep)+either(ns.Feed.KeysOnly, " without values", ""), "no feed"),
-		"reporting " + ns.Reporting.String(),
-		[...]string{AuditOff: "no audit", AuditWrites: "writes are audited", AuditAll: "reads and writes are audited"}[min(ns.Audit, AuditAll)],
+	return lines
+}
+
+// SettingsDoc returns names and values in turn, which describe the settings of a namespace in JSON.
+func (ns *Namespace) SettingsDoc() (doc []any) {
+	for _, k := range namespaceSettings {
+		doc = append(doc, k.doc(ns)...)
 	}
+	return doc
+}
+
+// TTLText writes the default time to live for people.
+func (ns *Namespace) TTLText() string { return either(ns.TTL == 0, "none", parse.DurationText(ns.TTL)) }
+
+func either(condition bool, yes, no string) string {
+	if condition {
+		return yes
+	}
+	return no
 }
 
 func replicasText(n int) string {

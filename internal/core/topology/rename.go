@@ -63,7 +63,7 @@ func (t *Topology) RenamedNamespace(name, to string, swap bool) (ns, other *Name
 
 // errDatabase0Needs refuses to let a namespace that is not conditional replace database 0.
 func errDatabase0Needs(database0, by string) *Refusal {
-	return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf("namespace %s is database 0 for clients of Redis, and %s is not conditional, as they need it: first run %s", database0, by, ConvertCommand(by)), "namespace", database0)
+	return Refuse(Precondition, "NAMESPACE_IN_USE", fmt.Sprintf("namespace %s is database 0 for Redis clients, which must be conditional, and %s is not: first run %s", database0, by, ConvertCommand(by)), "namespace", database0)
 }
 
 // exchanged returns the change by which the rights for two namespaces change places, or nil if there are none.

@@ -65,30 +65,25 @@ func (r ReportingRules) String() string {
 	return fmt.Sprintf("%s (copies %d, timeout %s)", r.Policy, r.Copies, r.Timeout)
 }
 
-// applyToReporting changes rules as set. Copies without a policy imply ReportingBlock.
-func (set NamespaceSettings) applyToReporting(r *ReportingRules) error {
-	policy := r.Policy
-	if set.Reporting != nil {
-		policy = *set.Reporting
-	} else if set.ReportingCopies != nil && policy == ReportingOff {
-		policy = ReportingBlock
+// completeReporting fills in the defaults of rules to which the settings have been applied. Copies without a policy imply ReportingBlock.
+func (set NamespaceSettings) completeReporting(r *ReportingRules) error {
+	if set.Reporting == nil && set.ReportingCopies != nil && r.Policy == ReportingOff {
+		r.Policy = ReportingBlock
 	}
-	if policy == ReportingOff {
-		*r = ReportingRules{}
-	} else if r.Policy = policy; r.Copies == 0 {
-		r.Copies, r.Timeout = 1, DefaultReportingTimeout
-	}
-	if set.ReportingCopies == nil && set.ReportingTimeout == nil {
-		return nil
-	}
-	if r.Policy == ReportingOff {
+	switch {
+	case r.Policy == ReportingOff && (set.ReportingCopies != nil || set.ReportingTimeout != nil):
 		return Refuse(Invalid, "REPORTING_OFF", "reporting is off, so copies and timeout cannot be set: set a policy, too (block, degrade or best_effort)", "field", "reporting")
+	case r.Policy == ReportingOff:
+		*r = ReportingRules{}
+		return nil
+	case set.ReportingTimeout != nil && r.Timeout > MaxReportingTimeout:
+		return Refuse(Invalid, "BAD_NAMESPACE", fmt.Sprintf("a reporting timeout of %s: want %s to %s", r.Timeout, MinReportingTimeout, MaxReportingTimeout), "field", "reporting_timeout_ms")
 	}
-	assign(&r.Copies, set.ReportingCopies)
-	if set.ReportingTimeout != nil {
-		if r.Timeout = *set.ReportingTimeout; r.Timeout > MaxReportingTimeout {
-			return Refuse(Invalid, "BAD_NAMESPACE", fmt.Sprintf("a reporting timeout of %s: want %s to %s", r.Timeout, MinReportingTimeout, MaxReportingTimeout), "field", "reporting_timeout_ms")
-		}
+	if set.ReportingCopies == nil {
+		r.Copies = cmp.Or(r.Copies, 1)
+	}
+	if set.ReportingTimeout == nil {
+		r.Timeout = cmp.Or(r.Timeout, DefaultReportingTimeout)
 	}
 	return nil
 }

@@ -50,7 +50,7 @@ func ParseRights(s string) (Rights, error) {
 	for name := range strings.SplitSeq(s, ",") {
 		bit := slices.Index(rightNames, strings.TrimSpace(name))
 		if bit < 0 {
-			return 0, fmt.Errorf("there is no right %q: write read, write, report, manage or operate, or several with commas", strings.TrimSpace(name))
+			return 0, fmt.Errorf("there is no permission %q: write read, write, report, manage or operate, or several with commas", strings.TrimSpace(name))
 		}
 		out |= 1 << bit
 	}

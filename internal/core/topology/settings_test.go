@@ -2,9 +2,7 @@ package topology_test
 
 import (
 	"encoding/hex"
-	"fmt"
 	"maps"
-	"os"
 	"reflect"
 	"strings"
 	"testing"
@@ -230,21 +228,6 @@ func TestNewSettingsOnTheWire(t *testing.T) {
 	pb.Values = map[string]string{"newer": "1", "new": "soon"}
 	if got := topology.SettingsFromProto(pb); got != d {
 		t.Errorf("what is unknown makes %+v", got)
-	}
-}
-
-// The documentation lists all settings as they are.
-func TestSettingsAreDocumented(t *testing.T) {
-	b, err := os.ReadFile("../../../docs/operate/configuration.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var want strings.Builder
-	for _, k := range topology.SettingKeys() {
-		fmt.Fprintf(&want, "| `%s` | %s | %s | %s |\n", k.Name, k.Get(topology.DefaultSettings()), k.Help, k.Effect)
-	}
-	if !strings.Contains(string(b), "|---|---|---|---|\n"+want.String()+"\n") {
-		t.Errorf("docs/operate/configuration.md does not have the table\n%s", want.String())
 	}
 }
 

@@ -50,59 +50,59 @@ const (
 // Effects of changes.
 const (
 	effectAtOnce  = "at once"
-	effectProbe   = "with the next probe"
-	effectLeader  = "when the orchestrators decide next"
-	effectWrites  = "for what is written from now on"
-	effectNewHint = "at once; hints that are kept stay until they expire"
+	effectProbe   = "with the next health check"
+	effectLeader  = "with the orchestrators' next decision"
+	effectWrites  = "for new writes"
+	effectNewHint = "at once; existing hints stay until they expire"
 	effectBackup  = "with the next backup"
 )
 
 // settingKeys are all settings, in the order in which they are shown. The possible values of an
 // auto-scaling group are in package capacity, because simulations have the same.
 var settingKeys = []Setting{
-	{"health_checks.interval", "30s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.HealthChecks.Interval }, "time between probes of a node", effectProbe},
-	{"health_checks.timeout", "10s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.HealthChecks.Timeout }, "how long a probe may take", effectProbe},
-	{"health_checks.healthy_threshold", "2", count(1, "at least 1"), func(s *Settings) any { return &s.HealthChecks.HealthyThreshold }, "successful probes in a row that make a node healthy", effectProbe},
-	{"health_checks.unhealthy_threshold", "3", count(1, "at least 1"), func(s *Settings) any { return &s.HealthChecks.UnhealthyThreshold }, "failed probes in a row that make a node unhealthy", effectProbe},
-	{"max_value_bytes", "1MiB", size(1, HardMaxValue, fmt.Sprintf("1 to %d", HardMaxValue)), func(s *Settings) any { return &s.MaxValueBytes }, "largest value, in bytes", effectWrites},
-	{"max_batch_bytes", "8MiB", anySize, func(s *Settings) any { return &s.MaxBatchBytes }, "largest batch, in bytes", effectWrites},
-	{"max_hint_bytes", "1GiB", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxHintBytes }, "hints a node keeps for all others together, in bytes", effectNewHint},
-	{"max_hints", "1000000", count(1, "at least 1"), func(s *Settings) any { return &s.MaxHints }, "hints a node keeps for all others together, in records", effectNewHint},
-	{"max_hint_age", "3h", span(0, "0 or more"), func(s *Settings) any { return &s.MaxHintAge }, "how long a hint is kept", effectAtOnce},
-	{"max_feed_bytes", "0", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxFeedBytes }, "changes a node keeps for watches, in bytes; 0: a tenth of its disk", effectAtOnce},
-	{"max_partition_bytes", "32GiB", size(1<<20, math.MaxInt64, "1MiB or more"), func(s *Settings) any { return &s.MaxPartitionBytes }, "size at which a partition takes no more records; health warns at half of it", effectAtOnce},
-	{"max_link_age", "168h", span(time.Minute, "at least 1m"), func(s *Settings) any { return &s.MaxLinkAge }, "how long a link with another cluster may be cut or paused before it is given up", effectAtOnce},
-	{"replace_after", "10m", span(0, "0 (never) or more"), func(s *Settings) any { return &s.ReplaceAfter }, "how long a node is unhealthy or slow before it is replaced; 0s means never", effectLeader},
-	{"auto_scaling_group.min_capacity", "3", anyCount, func(s *Settings) any { return &s.AutoScalingGroup.MinCapacity }, "data nodes there are at least; in bootstrap, 0 with a max_capacity of 0: no group", effectLeader},
-	{"auto_scaling_group.max_capacity", "12", anyCount, func(s *Settings) any { return &s.AutoScalingGroup.MaxCapacity }, "data nodes there are at most", effectLeader},
-	{"auto_scaling_group.target_cpu_utilization", "70%", target(writePart, parse.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetCPU }, "CPU that nodes are to use, as 70%, or off", effectLeader},
-	{"auto_scaling_group.target_disk_utilization", off, target(writePart, parse.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetDisk }, "disk that nodes are to use, as 60%, or off", effectLeader},
-	{"auto_scaling_group.target_operations", off, target(writeNumber, readNumber), func(s *Settings) any { return &s.AutoScalingGroup.TargetOperations }, "operations a second that a node is to do, or off", effectLeader},
-	{"auto_scaling_group.scale_up_cooldown", "5m", anySpan, func(s *Settings) any { return &s.AutoScalingGroup.ScaleUpCooldown }, "least time between two scale-ups", effectLeader},
-	{"auto_scaling_group.scale_down_cooldown", "5m", anySpan, func(s *Settings) any { return &s.AutoScalingGroup.ScaleDownCooldown }, "least time from any scaling to a scale-down", effectLeader},
-	{"join", "default", choice("manual or auto", 0, JoinManual, JoinAuto), func(s *Settings) any { return &s.Join }, "who gives slots to spares: manual, auto, or default, which is auto with an auto_scaling_group", effectLeader},
-	{"placement", PlaceEven, choice("even or weighted", PlaceEven, PlaceWeighted), func(s *Settings) any { return &s.Placement }, "strategy that nodes are given slots by: even or weighted", "for moves that are planned from now on"},
-	{"copysets", "on", choice("off or on", Off, On), func(s *Settings) any { return &s.Copysets }, "on: slots are placed so that each node shares vnodes with few others", "for moves that are planned from now on"},
-	{"regions", empty, layouts, func(s *Settings) any { return &s.Regions }, "regions with their replicas of each key, as eu=3,us=3; -: the cluster is in one place", "for moves that are planned from now on"},
-	{"rebalance.policy", "accept", choice("accept or auto", RebalanceAccept, RebalanceAuto), func(s *Settings) any { return &s.Rebalance.Policy }, "what is done when load is spread badly: accept or auto", effectLeader},
-	{"rebalance.threshold", "20%", share(0.05, 10, "5% to 1000%"), func(s *Settings) any { return &s.Rebalance.Threshold }, "how much above the mean the node with most may have, as 20%", effectLeader},
-	{"rebalance.quiet_cpu_utilization", "40%", share(math.SmallestNonzeroFloat64, 1, "more than 0%, at most 100%"), func(s *Settings) any { return &s.Rebalance.QuietCPU }, "CPU that the busiest node may use while slots move for that, as 40%", effectLeader},
-	{"rebalance.cooldown", "1h", span(0, "0 or more"), func(s *Settings) any { return &s.Rebalance.Cooldown }, "least time between two rebalances", effectLeader},
-	{"backup.target", empty, words, func(s *Settings) any { return &s.Backup.Target }, "directory that all nodes reach, or s3://BUCKET/PREFIX, for regular backups; -: none are made", effectLeader},
-	{"backup.every", "24h", span(time.Minute, "at least 1m"), func(s *Settings) any { return &s.Backup.Every }, "how often a backup is made", effectLeader},
-	{"backup.keep", "14", anyCount, func(s *Settings) any { return &s.Backup.Keep }, "how many backups are kept; 0: all", effectBackup},
-	{"backup.keep_for", "0s", anySpan, func(s *Settings) any { return &s.Backup.KeepFor }, "younger backups are kept as well", effectBackup},
-	{"backup.except", empty, words, func(s *Settings) any { return &s.Backup.Except }, "namespaces that are left out, separated by commas", effectBackup},
-	{"backup.paused", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Paused }, "on: no backup is made until this is off again", effectLeader},
-	{"backup.continuous", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Continuous }, "on: the changes of namespaces with a feed are archived every minute", effectLeader},
-	{KeyDatabase0, empty, words, func(s *Settings) any { return &s.Database0 }, "conditional namespace that is database 0 for Redis clients; -: default; a new cluster creates redis", effectAtOnce},
-	{KeySentinelNames, "mymaster", words, func(s *Settings) any { return &s.SentinelNames }, "names of the master for clients in Sentinel mode, separated by commas", effectAtOnce},
-	{KeyRedisValueBytes, "0", size(0, HardMaxValue, fmt.Sprintf("0 to %d", HardMaxValue)), func(s *Settings) any { return &s.RedisValueBytes }, "largest value in namespaces with --redis, if above max_value_bytes; 16MiB in a new cluster", effectWrites},
-	{KeyMaxCommandBytes, "0", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxCommandBytes }, "memory for a command, script or transaction within a partition; 0: a quarter of the node's", effectAtOnce},
-	{KeyMaxCommandTime, "1m", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxCommandTime }, "how long that may compute while its partition waits", effectAtOnce},
-	{KeyMaxScriptTime, "2s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.MaxScriptTime }, "how long a script may compute without calling a command", effectAtOnce},
-	{"slow_request", "100ms", span(time.Millisecond, "at least 1ms"), func(s *Settings) any { return &s.SlowRequest }, "requests that take longer are kept for kvctl slow", effectAtOnce},
-	{"access", "off", choice("off, warn or on", AccessOff, AccessWarn, AccessOn), func(s *Settings) any { return &s.Access }, "whether users need rights: off, on, or warn, which only logs what would be refused", effectAtOnce},
+	{"health_checks.interval", "30s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.HealthChecks.Interval }, "time between two health checks of a node", effectProbe},
+	{"health_checks.timeout", "10s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.HealthChecks.Timeout }, "how long a node may take to answer a health check", effectProbe},
+	{"health_checks.healthy_threshold", "2", count(1, "at least 1"), func(s *Settings) any { return &s.HealthChecks.HealthyThreshold }, "consecutive successful health checks after which a node counts as healthy", effectProbe},
+	{"health_checks.unhealthy_threshold", "3", count(1, "at least 1"), func(s *Settings) any { return &s.HealthChecks.UnhealthyThreshold }, "consecutive failed health checks after which a node counts as unhealthy", effectProbe},
+	{"max_value_bytes", "1MiB", size(1, HardMaxValue, fmt.Sprintf("1 to %d", HardMaxValue)), func(s *Settings) any { return &s.MaxValueBytes }, "maximum size of a value", effectWrites},
+	{"max_batch_bytes", "8MiB", anySize, func(s *Settings) any { return &s.MaxBatchBytes }, "maximum size of a batch of writes", effectWrites},
+	{"max_hint_bytes", "1GiB", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxHintBytes }, "disk space that a node may use for hints, which are the writes that other nodes have missed", effectNewHint},
+	{"max_hints", "1000000", count(1, "at least 1"), func(s *Settings) any { return &s.MaxHints }, "maximum number of hints that a node keeps for all other nodes together", effectNewHint},
+	{"max_hint_age", "3h", span(0, "0 or more"), func(s *Settings) any { return &s.MaxHintAge }, "how long a node keeps a hint", effectAtOnce},
+	{"max_feed_bytes", "0", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxFeedBytes }, "disk space that a node may use for change feeds; 0: a tenth of its disk", effectAtOnce},
+	{"max_partition_bytes", "32GiB", size(1<<20, math.MaxInt64, "1MiB or more"), func(s *Settings) any { return &s.MaxPartitionBytes }, "size at which a partition refuses more records; kvctl health warns at half of this size", effectAtOnce},
+	{"max_link_age", "168h", span(time.Minute, "at least 1m"), func(s *Settings) any { return &s.MaxLinkAge }, "how long a link to another cluster may be interrupted or paused before the cluster abandons it", effectAtOnce},
+	{"replace_after", "10m", span(0, "0 (never) or more"), func(s *Settings) any { return &s.ReplaceAfter }, "how long a node may be unhealthy or slow before it is replaced; 0s: never replace nodes", effectLeader},
+	{"auto_scaling_group.min_capacity", "3", anyCount, func(s *Settings) any { return &s.AutoScalingGroup.MinCapacity }, "minimum number of data nodes; in bootstrap, 0 together with a max_capacity of 0 turns auto-scaling off", effectLeader},
+	{"auto_scaling_group.max_capacity", "12", anyCount, func(s *Settings) any { return &s.AutoScalingGroup.MaxCapacity }, "maximum number of data nodes", effectLeader},
+	{"auto_scaling_group.target_cpu_utilization", "70%", target(writePart, parse.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetCPU }, "CPU utilization that auto-scaling aims for, such as 70%, or off", effectLeader},
+	{"auto_scaling_group.target_disk_utilization", off, target(writePart, parse.Share), func(s *Settings) any { return &s.AutoScalingGroup.TargetDisk }, "disk utilization that auto-scaling aims for, such as 60%, or off", effectLeader},
+	{"auto_scaling_group.target_operations", off, target(writeNumber, readNumber), func(s *Settings) any { return &s.AutoScalingGroup.TargetOperations }, "operations per second and node that auto-scaling aims for, or off", effectLeader},
+	{"auto_scaling_group.scale_up_cooldown", "5m", anySpan, func(s *Settings) any { return &s.AutoScalingGroup.ScaleUpCooldown }, "minimum time between two scale-ups", effectLeader},
+	{"auto_scaling_group.scale_down_cooldown", "5m", anySpan, func(s *Settings) any { return &s.AutoScalingGroup.ScaleDownCooldown }, "minimum time between any scaling and the next scale-down", effectLeader},
+	{"join", "default", choice("manual or auto", 0, JoinManual, JoinAuto), func(s *Settings) any { return &s.Join }, "whether new nodes (spares) get data automatically: manual, auto, or default, which means auto if there is an auto_scaling_group", effectLeader},
+	{"placement", PlaceEven, choice("even or weighted", PlaceEven, PlaceWeighted), func(s *Settings) any { return &s.Placement }, "how vnodes are spread over the nodes: even (the same number for each node) or weighted (by their sizes)", "for moves that are planned from now on"},
+	{"copysets", "on", choice("off or on", Off, On), func(s *Settings) any { return &s.Copysets }, "on: replicas are placed so that each node shares data with few other nodes", "for moves that are planned from now on"},
+	{"regions", empty, layouts, func(s *Settings) any { return &s.Regions }, "the regions, with the number of replicas of each key in each, such as eu=3,us=3; -: the cluster has no regions", "for moves that are planned from now on"},
+	{"rebalance.policy", "accept", choice("accept or auto", RebalanceAccept, RebalanceAuto), func(s *Settings) any { return &s.Rebalance.Policy }, "what the cluster does when its load is uneven: accept (nothing) or auto (move vnodes)", effectLeader},
+	{"rebalance.threshold", "20%", share(0.05, 10, "5% to 1000%"), func(s *Settings) any { return &s.Rebalance.Threshold }, "how far the fullest node may be above the mean before the load counts as uneven, such as 20%", effectLeader},
+	{"rebalance.quiet_cpu_utilization", "40%", share(math.SmallestNonzeroFloat64, 1, "more than 0%, at most 100%"), func(s *Settings) any { return &s.Rebalance.QuietCPU }, "an automatic rebalance runs only while the busiest node uses at most this much CPU, such as 40%", effectLeader},
+	{"rebalance.cooldown", "1h", span(0, "0 or more"), func(s *Settings) any { return &s.Rebalance.Cooldown }, "minimum time between two rebalances", effectLeader},
+	{"backup.target", empty, words, func(s *Settings) any { return &s.Backup.Target }, "where scheduled backups go: a directory that all nodes can reach, or s3://BUCKET/PREFIX; -: no scheduled backups", effectLeader},
+	{"backup.every", "24h", span(time.Minute, "at least 1m"), func(s *Settings) any { return &s.Backup.Every }, "time between two scheduled backups", effectLeader},
+	{"backup.keep", "14", anyCount, func(s *Settings) any { return &s.Backup.Keep }, "number of backups to keep; 0: all", effectBackup},
+	{"backup.keep_for", "0s", anySpan, func(s *Settings) any { return &s.Backup.KeepFor }, "also keep all backups that are younger than this", effectBackup},
+	{"backup.except", empty, words, func(s *Settings) any { return &s.Backup.Except }, "namespaces that scheduled backups leave out, separated by commas", effectBackup},
+	{"backup.paused", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Paused }, "on: pause scheduled backups", effectLeader},
+	{"backup.continuous", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Continuous }, "on: archive the changes of namespaces with a feed every minute, for restores to a point in time", effectLeader},
+	{KeyDatabase0, empty, words, func(s *Settings) any { return &s.Database0 }, "the conditional namespace that Redis clients use as database 0; -: the namespace default; a new cluster creates and uses redis", effectAtOnce},
+	{KeySentinelNames, "mymaster", words, func(s *Settings) any { return &s.SentinelNames }, "master names that Redis clients in Sentinel mode may ask for, separated by commas", effectAtOnce},
+	{KeyRedisValueBytes, "0", size(0, HardMaxValue, fmt.Sprintf("0 to %d", HardMaxValue)), func(s *Settings) any { return &s.RedisValueBytes }, "maximum size of a value in namespaces of the kind redis, if larger than max_value_bytes; 16MiB in a new cluster", effectWrites},
+	{KeyMaxCommandBytes, "0", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxCommandBytes }, "memory that one Redis command, script or transaction within a partition may use; 0: a quarter of the node's memory", effectAtOnce},
+	{KeyMaxCommandTime, "1m", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxCommandTime }, "how long one Redis command, script or transaction may run while its partition waits", effectAtOnce},
+	{KeyMaxScriptTime, "2s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.MaxScriptTime }, "how long a Lua script may run without calling a command", effectAtOnce},
+	{"slow_request", "100ms", span(time.Millisecond, "at least 1ms"), func(s *Settings) any { return &s.SlowRequest }, "requests that take longer than this are recorded for kvctl slow", effectAtOnce},
+	{"access", "off", choice("off, warn or on", AccessOff, AccessWarn, AccessOn), func(s *Settings) any { return &s.Access }, "whether users need permissions: off, on, or warn, which only logs what would be refused", effectAtOnce},
 	{"max_time_ahead", "24h", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxTimeAhead }, "how far the cluster's time may stay ahead of clocks that were set back", effectLeader},
 }
 
@@ -146,6 +146,9 @@ func (k *Setting) Found(s *Settings, value any) error {
 	}
 	return k.form.read(text, k.in(s))
 }
+
+// Allowed describes the valid values, or is "" if they depend on other settings or have no limits.
+func (k *Setting) Allowed() string { return k.form.want }
 
 // TakesBooleans reports whether off is a value of the setting, for which false may be written.
 func (k *Setting) TakesBooleans() bool { return k.form.onOff }

@@ -1,7 +1,6 @@
 package display
 
 import (
-	"errors"
 	"fmt"
 	"time"
 
@@ -10,13 +9,7 @@ import (
 )
 
 // ParseDuration reads a duration in whole milliseconds.
-func ParseDuration(s string) (time.Duration, error) {
-	d, err := parse.Duration(s)
-	if err == nil && d%time.Millisecond != 0 {
-		err = errors.New("want whole milliseconds")
-	}
-	return d, err
-}
+func ParseDuration(s string) (time.Duration, error) { return parse.WholeMillis(s) }
 
 // ParseTTL reads a time to live: a duration, or never.
 func ParseTTL(s string) (time.Duration, error) {

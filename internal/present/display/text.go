@@ -34,41 +34,8 @@ func SizeText[T int | int64 | uint64](n T) string {
 	return fmt.Sprintf("%.1f %s", f, units[0])
 }
 
-// DurationText writes a duration for people, with at most two parts: 90 µs, 1.5 ms, 12 s, 3 m 5 s, 7 d.
-func DurationText(d time.Duration) string {
-	switch {
-	case d < 0:
-		return "-" + DurationText(-d)
-	case d == 0:
-		return "0 s"
-	case d < time.Millisecond:
-		return fmt.Sprintf("%d µs", d.Microseconds())
-	case d < 100*time.Millisecond:
-		return fmt.Sprintf("%.1f ms", d.Seconds()*1e3)
-	case d < time.Second:
-		return fmt.Sprintf("%d ms", d.Milliseconds())
-	case d < time.Minute:
-		return strings.TrimSuffix(fmt.Sprintf("%.1f", d.Seconds()), ".0") + " s"
-	}
-	for _, u := range []struct {
-		big, small         time.Duration
-		bigName, smallName string
-	}{
-		{24 * time.Hour, time.Hour, "d", "h"},
-		{time.Hour, time.Minute, "h", "m"},
-		{time.Minute, time.Second, "m", "s"},
-	} {
-		if d < u.big {
-			continue
-		}
-		out := fmt.Sprintf("%d %s", d/u.big, u.bigName)
-		if rest := d % u.big / u.small; rest > 0 {
-			out += fmt.Sprintf(" %d %s", rest, u.smallName)
-		}
-		return out
-	}
-	return d.String()
-}
+// DurationText writes a duration for people.
+func DurationText(d time.Duration) string { return parse.DurationText(d) }
 
 // Millis is a duration given in milliseconds, and MillisText writes it for people.
 func Millis[T int64 | uint64](ms T) time.Duration { return time.Duration(ms) * time.Millisecond }
@@ -108,13 +75,6 @@ func CountText[T int | int64 | uint64](n T) string { return humanize.Comma(int64
 
 // Plural writes a number with its noun.
 func Plural[T int | int64 | uint64](n T, noun string) string { return parse.Plural(n, noun) }
-
-func OnOff(b bool) string {
-	if b {
-		return "on"
-	}
-	return "off"
-}
 
 // Quoted writes bytes on one line: unchanged if people can read them, else as a Go string.
 func Quoted(b []byte) string {
@@ -188,14 +148,8 @@ func Enumeration(words []string, conjunction string) string {
 	return strings.Join(words[:last], ", ") + " " + conjunction + " " + words[last]
 }
 
-// QuorumText writes a quorum with the number of replicas that it stands for: 2 (quorum), 2 (40%), 3.
-func QuorumText(q quorum.Spec, n int) string {
-	need := strconv.Itoa(q.Need(n))
-	if q.String() == need || q.Place() != "" {
-		return q.String()
-	}
-	return fmt.Sprintf("%s (%s)", need, q)
-}
+// QuorumText writes a quorum with the number of replicas that it stands for.
+func QuorumText(q quorum.Spec, n int) string { return q.Text(n) }
 
 func YesNo(b bool) string {
 	if b {

@@ -5,46 +5,13 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
-	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
-
-// SettingsLike returns the settings that make a new namespace like another one. It is writable and has no limits, so that it can be filled.
-// REQUIRES: ns comes from Topology.Portable, or the caller sets N.
-func SettingsLike(ns *topologyv1.Namespace) *adminv1.NamespaceSettings {
-	s := &adminv1.NamespaceSettings{
-		N: &ns.N, ReadRepair: &ns.ReadRepair, RepairChance: &ns.RepairChance, Hints: &ns.Hints, TtlMs: &ns.TtlMs, Audit: &ns.Audit,
-		Conditional: &ns.Conditional,
-	}
-	if ns.GetN() < topology.DefaultN && topology.NChoice(ns.GetNChoice()) != topology.NChosen {
-		majority := quorum.Majority.String()
-		if ns.GetWriteQuorum() == majority && ns.GetReadQuorum() == majority && ns.GetRegions() == "" {
-			s.N = nil
-		} else { // its quorums may be meant for this N, so the orchestrators have to raise it
-			s.AutomaticN = true
-		}
-	}
-	if ns.GetPartition() != "" {
-		s.Partition = &ns.Partition
-	}
-	if !ns.GetConditional() { // otherwise they cannot be chosen
-		s.WriteQuorum, s.ReadQuorum = &ns.WriteQuorum, &ns.ReadQuorum
-		if placed, err := topology.NamespaceFromProto(ns); err == nil && placed.Placed() {
-			s.WriteQuorum, s.ReadQuorum = new(placed.W.String()), new(placed.R.String())
-		}
-	}
-	if r := ns.GetReporting(); r.GetCopies() > 0 {
-		s.ReportingPolicy, s.ReportingCopies, s.ReportingTimeoutMs = &r.Policy, &r.Copies, &r.TimeoutMs
-	}
-	return s
-}
 
 func NamespaceDocs(t *topology.Topology) []display.Object {
 	return topology.Convert(t.Namespaces, func(ns topology.Namespace) display.Object { return NamespaceDocIn(t, &ns) })
@@ -55,22 +22,62 @@ func NamespaceDocIn(t *topology.Topology, ns *topology.Namespace) display.Object
 	return append(NamespaceDoc(ns), "n_grows,omitempty", GrowthNote(t, ns) != "")
 }
 
+// These are the orders of the fields in JSON, and of the lines of kvctl namespace show. A setting that is missing here comes last.
+var (
+	docOrder = strings.Fields(`name id n w r w_needs r_needs strength read_repair repair_chance hints ttl_ms changed_epoch also_n also_w also_r
+		reporting reporting_copies reporting_timeout_ms audit conditional partition feed_ms feed_values read_only proposer_region
+		kind standby_role standby_peer`)
+	lineOrder = []string{
+		"name", "kind", "N", "W", "R", "reads are", "read repair", "hints", "TTL", "reporting", "audit", "feed", "changed in epoch",
+		"partition", "read-only", "role",
+	}
+)
+
+// inOrder sorts names and values, which are given in turn, by their names.
+func inOrder[T any](order []string, namesAndValues []T) []T {
+	rank := func(pair []T) int {
+		name, _, _ := strings.Cut(fmt.Sprint(pair[0]), ",")
+		if i := slices.Index(order, name); i >= 0 {
+			return i
+		}
+		return len(order)
+	}
+	pairs := slices.SortedStableFunc(slices.Chunk(namesAndValues, 2), func(a, b []T) int { return rank(a) - rank(b) })
+	return slices.Concat(pairs...)
+}
+
+// NamespaceDoc has the settings and the state of a namespace.
 func NamespaceDoc(ns *topology.Namespace) display.Object {
-	return display.Object{
-		"name", ns.Name, "id", ns.ID, "n", ns.N, "w", ns.W.String(), "r", ns.R.String(), "w_needs", ns.Need(ns.W), "r_needs", ns.Need(ns.R),
-		"strength", ns.Strength().String(), "read_repair", ns.ReadRepair.String(), "repair_chance", ns.RepairChance,
-		"hints", ns.Hints, "ttl_ms", ns.TTL.Milliseconds(), "changed_epoch", ns.ChangedEpoch,
+	return inOrder(docOrder, append(ns.SettingsDoc(),
+		"name", ns.Name, "id", ns.ID, "kind", ns.KindText(), "changed_epoch", ns.ChangedEpoch,
+		"w_needs", ns.Need(ns.W), "r_needs", ns.Need(ns.R), "strength", ns.Strength().String(),
 		// While N, or W and R, change, writes need these as well.
 		"also_n,omitempty", ns.AlsoN, "also_w,omitempty", ns.AlsoW.String(), "also_r,omitempty", ns.AlsoR.String(),
-		// The number of copies and the timeout are 0 if reporting is off.
-		"reporting", ns.Reporting.Policy.String(), "reporting_copies", ns.Reporting.Copies,
-		"reporting_timeout_ms", ns.Reporting.Timeout.Milliseconds(),
-		"audit", ns.Audit.String(), "conditional", ns.Conditional, "partition", ns.Partition.String(),
-		"feed_ms", ns.Feed.Keep.Milliseconds(), "feed_values", ns.Feed.On() && !ns.Feed.KeysOnly, "read_only,omitempty", ns.ReadOnly,
-		"proposer_region,omitempty", ns.ProposerRegion,
-		"kind", ns.KindText(), "standby_role,omitempty", ns.Standby.Role.String(), "standby_peer,omitempty", ns.Standby.Peer,
-		"max_bytes,omitempty", ns.Limits.MaxBytes, "evicts,omitempty", ns.Limits.Evict, "max_rate_per_node,omitempty", ns.Limits.MaxRatePerNode,
+		"standby_role,omitempty", ns.Standby.Role.String(), "standby_peer,omitempty", ns.Standby.Peer,
+	))
+}
+
+// NamespaceFields has the settings and the state of a namespace, for display.Fields. growth is its GrowthNote, if that is known.
+func NamespaceFields(ns *topology.Namespace, growth string) []string {
+	notes := map[string]string{}
+	if growth != "" {
+		notes["N"] = "; " + growth
 	}
+	if ns.AlsoN > 0 && ns.AlsoN != ns.N {
+		notes["N"] += fmt.Sprintf("; N is changing, and writes also need the quorums of N=%d", ns.AlsoN)
+	}
+	if !ns.AlsoW.IsZero() {
+		notes["W"] = "; W and R are changing, and writes also need W=" + display.QuorumText(ns.AlsoW, ns.N)
+	}
+	lines := ns.SettingLines()
+	for line := range slices.Chunk(lines, 2) {
+		line[1] += notes[line[0]]
+	}
+	lines = append(lines, "name", ns.Name, "kind", ns.KindText(), "reads are", ReadsText(ns), "changed in epoch", topology.EpochString(ns.ChangedEpoch))
+	if ns.Standby.Role != topology.Unpaired {
+		lines = append(lines, "role", fmt.Sprintf("%s, paired with cluster %s (see kvctl standby ls)", ns.Standby.Role, ns.Standby.Peer))
+	}
+	return inOrder(lineOrder, lines)
 }
 
 // ReadsText says what reads of a namespace promise.
@@ -147,7 +154,7 @@ func WriteNamespaces(w io.Writer, t *topology.Topology, first int, sizes map[uin
 			feed = display.DurationText(ns.Feed.Keep)
 		}
 		notes := cmp.Or(strings.Join(NamespaceNotes(t, ns), ", "), "-")
-		row := []any{ns.Name, ns.KindText(), ns.N, writes, display.QuorumText(ns.R, ns.N), reads, TTLText(ns.TTL), feed, notes}
+		row := []any{ns.Name, ns.KindText(), ns.N, writes, display.QuorumText(ns.R, ns.N), reads, ns.TTLText(), feed, notes}
 		if sizes != nil {
 			row = slices.Insert(row, 2, any(display.SizeText(sizes[ns.ID].Bytes)))
 		}
@@ -157,13 +164,4 @@ func WriteNamespaces(w io.Writer, t *topology.Topology, first int, sizes map[uin
 	if starred {
 		fmt.Fprintf(w, "\n* %s\n", quorum.StrongWhileNotReplaced)
 	}
-}
-
-func ChanceText(p float64) string { return strconv.FormatFloat(p*100, 'g', 4, 64) + "%" }
-
-func TTLText(d time.Duration) string {
-	if d == 0 {
-		return "none"
-	}
-	return display.DurationText(d)
 }
