@@ -26,7 +26,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench clean
+.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto reference check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -178,6 +178,9 @@ proto: ## Generate code from proto/ (builds buf the first time: minutes)
 	$(BUF) lint proto
 	$(BUF) generate --template proto/buf.gen.yaml
 	$(BUF) generate --template proto/buf.gen.hot.yaml
+
+reference: ## Generate the reference pages in docs/reference/ from the code: kvctl, settings, metrics, errors, Redis commands
+	$(GO) test -vet=off -tags $(TAGS) -count=1 ./cmd/internal/reference -update
 
 check-proto: ## Check that the generated code is up to date
 	@before="$$(git status --porcelain proto; find proto -name '*.go' -exec sha256sum {} +)"; \

@@ -22,12 +22,8 @@ import (
 const envPrefix = "KVNODE_"
 
 type config struct {
-	node.Config           `yaml:",inline"`
-	process.Exposure      `yaml:",inline"`
-	Log                   process.Log          `yaml:"log"`
-	Audit                 access.AuditSettings `yaml:"audit"`
-	console.Settings      `yaml:",inline"`
-	shutdown.StopSettings `yaml:",inline"`
+	node.Config    `yaml:",inline"`
+	process.Common `yaml:",inline"`
 }
 
 func main() {
@@ -37,7 +33,7 @@ func main() {
 		Short:     "A node of a Kvasir cluster: it stores records and serves clients",
 		EnvPrefix: envPrefix,
 		Defaults: func() config {
-			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.Exposure{}, process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
+			return config{node.DefaultsFor(cgroup.Read().MemoryBytes), process.DefaultCommon}
 		},
 		Validate: func(c *config) error {
 			c.Complete()

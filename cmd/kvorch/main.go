@@ -28,12 +28,8 @@ import (
 const envPrefix = "KVORCH_"
 
 type config struct {
-	orchestrator.Config   `yaml:",inline"`
-	process.Exposure      `yaml:",inline"`
-	Log                   process.Log          `yaml:"log"`
-	Audit                 access.AuditSettings `yaml:"audit"`
-	console.Settings      `yaml:",inline"`
-	shutdown.StopSettings `yaml:",inline"`
+	orchestrator.Config `yaml:",inline"`
+	process.Common      `yaml:",inline"`
 }
 
 func main() {
@@ -42,7 +38,7 @@ func main() {
 		Short:     "An orchestrator of a Kvasir cluster: it monitors the nodes and places the data",
 		EnvPrefix: envPrefix,
 		Defaults: func() config {
-			return config{orchestrator.Defaults(), process.Exposure{}, process.DefaultLog, access.DefaultAudit, console.Defaults, shutdown.StopSettings{}}
+			return config{orchestrator.Defaults(), process.DefaultCommon}
 		},
 		Validate: func(c *config) error {
 			if err := gossip.RequireKey(c.TLS.Cert != "", c.GossipListen, c.GossipKey); err != nil {

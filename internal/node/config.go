@@ -16,6 +16,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/memberlist"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
@@ -121,6 +122,8 @@ type Seams struct {
 	Backups func(name string) (backup.Target, error)
 	// CPU returns the share of its CPU that the process uses, since simulated processes share a real one.
 	CPU func() float64
+	// Metrics is called with the registry of the node, before its parts register.
+	Metrics func(*prometheus.Registry)
 	// Version is the highest cluster version that the node supports, so that it passes for another release.
 	Version topology.Version
 }

@@ -200,6 +200,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.hasUserCertLinks.Store(n.transport.NotAProcess() != "")
 	run, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
+	if cfg.Seams.Metrics != nil {
+		cfg.Seams.Metrics(n.registry)
+	}
 	admin.RegisterTLS(n.registry, security)
 	admin.RegisterPorts(n.registry, n.transport.Ports)
 	cfg.AuditLog.Register(n.registry)

@@ -12,7 +12,7 @@ import (
 
 // Exposure is the setting that lets a process without TLS serve other machines.
 type Exposure struct {
-	Insecure string `yaml:"insecure,omitempty" onoff:"true" bare:"on" help:"on: without TLS, other machines may connect, and read and change everything; off: without TLS, every address to listen on must be loopback"`
+	Insecure string `yaml:"insecure,omitempty" onoff:"true" bare:"on" help:"on: without TLS, other machines may connect, and can read and change everything; off: without TLS, the process may listen only on loopback"`
 }
 
 // IsInsecure reports whether a process with these TLS files may serve other machines without TLS.

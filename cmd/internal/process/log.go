@@ -9,8 +9,8 @@ import (
 
 // Log says what a process logs, and in which format.
 type Log struct {
-	Level  string `yaml:"level" help:"debug, info, warn or error"`
-	Format string `yaml:"format" help:"text or json"`
+	Level  string `yaml:"level" help:"lowest level that is logged: debug, info, warn or error"`
+	Format string `yaml:"format" help:"format of log lines: text or json"`
 }
 
 // DefaultLog is the default.

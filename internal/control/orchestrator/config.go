@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/provision"
@@ -67,7 +68,7 @@ type Config struct {
 	RaftListen   string `yaml:"raft_listen" help:"host:port for Raft"`
 	// Peers lists the orchestrators that found a cluster, including this one: 1, 3 or 5, the same on each. Afterwards this
 	// orchestrator's entry gives its addresses, and the other entries only say where to look for the others.
-	Peers []Peer `yaml:"peers"`
+	Peers []Peer `yaml:"peers" help:"the 1, 3 or 5 orchestrators that create the cluster, each with name, address, admin_address, gossip_address and raft_address (required; only in the file)"`
 	// Join is for an orchestrator that is added to a cluster. Peers may then have any length.
 	Join bool `yaml:"join_existing,omitempty" help:"never create a new cluster: with an empty data_dir, wait for kvctl orchestrator add; peers needs only this orchestrator"`
 	// Bootstrap configures a new cluster.
@@ -128,6 +129,8 @@ type Seams struct {
 	WallClock func() int64
 	// BootClock is boottime.Now.
 	BootClock func() time.Duration
+	// Metrics is called with the registry of the orchestrator, before its parts register.
+	Metrics func(*prometheus.Registry)
 	// Version is the highest cluster version that the orchestrator supports, so that it passes for another release.
 	Version topology.Version
 }

@@ -114,6 +114,9 @@ func Start(cfg Config) (*Orchestrator, error) {
 	o.copies.clock, o.cutovers = cfg.Seams.BootClock, o.newCutovers()
 	run, cancel := context.WithCancel(context.Background())
 	o.cancel = cancel
+	if cfg.Seams.Metrics != nil {
+		cfg.Seams.Metrics(o.registry)
+	}
 	admin.RegisterTLS(o.registry, security)
 	admin.RegisterPorts(o.registry, o.transport.Ports)
 	cfg.AuditLog.Register(o.registry)

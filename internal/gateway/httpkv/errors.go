@@ -1,6 +1,7 @@
 package httpkv
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 	"strconv"
@@ -72,14 +73,15 @@ func describe(err error) failure {
 		f.status, f.Reason = http.StatusGatewayTimeout, kverror.ReasonOutcomeUnknown
 	case hasOwn:
 		f.status = own.status
-	case statusByReason[f.Reason] != 0:
-		f.status = statusByReason[f.Reason]
-	case statusByCode[f.Code] != 0:
-		f.status = statusByCode[f.Code]
 	default:
-		f.status = http.StatusInternalServerError
+		f.status = StatusOf(f.Code, f.Reason)
 	}
 	return f
+}
+
+// StatusOf returns the HTTP status of an error that has had no effect, given the name of its gRPC code and its reason.
+func StatusOf(code, reason string) int {
+	return cmp.Or(statusByReason[reason], statusByCode[code], http.StatusInternalServerError)
 }
 
 func (f failure) doc() jsondoc.Object {

@@ -17,8 +17,8 @@ func Described() map[string][]string {
 	return all
 }
 
-// StatusOf returns the status and the reason that a client gets for an error.
-func StatusOf(err error) (int, string) {
+// StatusAndReasonOf returns the status and the reason that a client gets for an error.
+func StatusAndReasonOf(err error) (int, string) {
 	f := describe(err)
 	return f.status, f.Reason
 }

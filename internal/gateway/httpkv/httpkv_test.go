@@ -73,7 +73,7 @@ var failures = map[string]error{
 func TestStatusesOfFailures(t *testing.T) {
 	put := described()["PUT /v1/kv/{namespace}/{key}"]
 	for want, err := range failures {
-		status, reason := httpkv.StatusOf(err)
+		status, reason := httpkv.StatusAndReasonOf(err)
 		if strconv.Itoa(status) != want || at(put, "responses", want) == nil || (reason == kverror.ReasonOutcomeUnknown) != (status == 504) {
 			t.Errorf("%v has status %d and reason %s: want %s, which docs/reference/openapi.yaml must describe", err, status, reason, want)
 		}
