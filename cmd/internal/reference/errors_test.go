@@ -22,6 +22,7 @@ import (
 var indirectCodes = map[string]string{
 	kverror.ReasonConditionFailed: "FailedPrecondition", kverror.ReasonNotANumber: "FailedPrecondition", kverror.ReasonNumberOverflow: "FailedPrecondition",
 	kverror.ReasonRequestReused: "FailedPrecondition", kverror.ReasonOtherRun: "FailedPrecondition", kverror.ReasonCannotRestart: "FailedPrecondition",
+	kverror.ReasonValueTooLong: "FailedPrecondition",
 }
 
 // ownStatuses has the HTTP statuses that do not follow from a gRPC code.
@@ -39,6 +40,9 @@ func errorsFunctions(t *testing.T) template.FuncMap {
 		counts, exists := undescribed[reason]
 		if !exists {
 			t.Errorf("the reason %s is described twice, or no longer in the source", reason)
+		}
+		if exists && len(counts) == 0 && reason != kverror.ReasonWrongPort { // that one is sent only over HTTP
+			t.Errorf("the code of %s was not found: add it to indirectCodes", reason)
 		}
 		delete(undescribed, reason)
 		return slices.SortedFunc(maps.Keys(counts), func(a, b string) int { return cmp.Or(counts[b]-counts[a], strings.Compare(a, b)) })
@@ -112,7 +116,9 @@ func reasonsInSource(t *testing.T) map[string]map[string]int {
 		for i := 1; i < len(siblings); i++ {
 			c, next := codeOf(valueOf(siblings[i-1])), valueOf(siblings[i])
 			reason := cmp.Or(literal(next), constants[nameOf(next)])
-			if c == "" || !reasonForm.MatchString(reason) {
+			_, isSelector := next.(*ast.SelectorExpr)
+			isField := isSelector && nameOf(next) == "Reason" // of another error, and not the constant space.Reason
+			if c == "" || isField || !reasonForm.MatchString(reason) {
 				continue
 			}
 			if found[reason] == nil {

@@ -50,10 +50,10 @@ const (
 // Effects of changes.
 const (
 	effectAtOnce  = "at once"
-	effectProbe   = "with the next health check"
-	effectLeader  = "with the orchestrators' next decision"
-	effectWrites  = "for new writes"
-	effectNewHint = "at once; existing hints stay until they expire"
+	effectProbe   = "with the next probe"
+	effectLeader  = "when the orchestrators decide next"
+	effectWrites  = "for what is written from now on"
+	effectNewHint = "at once; hints that are kept stay until they expire"
 	effectBackup  = "with the next backup"
 )
 
