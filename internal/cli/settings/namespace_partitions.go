@@ -28,7 +28,7 @@ func NamespacePartitions(term *terminal.Terminal, cluster *connect.Connection) *
 
 Sizes are estimates for one replica, which the nodes make in the background. They include deleted
 records until garbage collection removes them. At max_partition_bytes (kvctl config show), a
-partition refuses more records. Rates count keys and scans, in a sample of the last 10 to 20 seconds.`,
+partition refuses more records. Rates count keys and scans, sampled over the last 10 to 20 seconds.`,
 		Example: `  kvctl namespace partitions
   kvctl namespace partitions --limit 50 -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
