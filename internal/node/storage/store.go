@@ -181,7 +181,7 @@ func newStore(cfg Config) *Store {
 	e := &s.engine
 	e.cfg, e.disk = cfg, cfg.FS
 	files := vfs.OnDiskFull(cfg.FS, s.Disk.onDiskFull)
-	if !mutant.On("synced-bytes-unchecked") {
+	if !mutant.On("synced-bytes-unchecked") && !mutant.On("lost-tail-unnoticed") {
 		files = pebbledir.WithChecksums(files)
 	}
 	e.cfg.FS = tableFS{walFS{files, e}, s}
