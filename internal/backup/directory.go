@@ -103,7 +103,7 @@ func share(f *os.File, target fs.FileInfo, mask fs.FileMode) error {
 func (d directory) explain(err error) error {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("%w: as root, give %s and all in it to the user of this process, or to its group (chown -R)", err, d)
+		return fmt.Errorf("%w: the user of this process has no access to %s: run kvctl with sudo --preserve-env=HOME; for a node, give the directory to the node's user (chown -R)", err, d)
 	case errors.Is(err, syscall.EROFS):
 		// systemd makes the paths in ReadWritePaths writable when it starts the process, and skips those that are missing then.
 		if _, statErr := os.Stat(string(d)); errors.Is(statErr, fs.ErrNotExist) {
