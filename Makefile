@@ -197,7 +197,7 @@ packages: ## Build the packages kvasir and kvasir-cli, as deb and rpm, into bin/
 release: ## Build what a release offers into bin/release/: archives, deb, rpm, chart, clients, checksums (PLATFORMS="linux/amd64 ..." for fewer)
 	@rm -rf $(BIN)/release && deploy/release/build.sh $(BIN)/release
 
-compose-up: image ## Run the compose cluster: 3 orchestrators, 5 nodes in 3 zones, a reporting node (AUTONOMY=1: it launches and ends nodes; SECURE=1: with TLS, users and rights)
+compose-up: image ## Run the compose cluster: 3 orchestrators, 5 nodes in 3 zones, a reporting node (AUTONOMY=1: it launches and ends nodes; SECURE=1: with TLS, users and permissions)
 	@$(GO) build -tags $(TAGS) -o $(BIN)/ ./cmd/kvctl
 	@KVASIR_IMAGE=$(IMAGE) SECURE=$(SECURE) deploy/compose/compose.sh $(if $(AUTONOMY),autonomy,up)
 
@@ -220,7 +220,7 @@ test-console: ## Test the console in Chromium (root fetches it from Debian), and
 	@command -v chromium >/dev/null || internal/test/install.sh chromium fonts-dejavu-core
 	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/operate/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/console
 
-test-redis: ## Compare the port for clients of Redis with a redis-server, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
+test-redis: ## Compare the Redis port with a redis-server, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
 	@internal/test/install.sh redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis \
 		python3-django-redis python3-dogpile.cache python3-flask-limiter python3-django-cacheops prometheus-redis-exporter
 	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients.*|Test.*BesideRedis)$$' ./internal/gateway/redis ./internal/redis/script
