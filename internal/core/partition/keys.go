@@ -91,7 +91,8 @@ func (r Rule) lower(end []byte, limit string) []byte {
 
 // HeadRange returns a range with the heads of all partitions that have keys in [start, end).
 func (r Rule) HeadRange(start, end []byte) (lower, upper []byte) {
-	if r.kind != byPrefix || len(end) == 0 {
+	hasPages := len(end) == 0 || string(end) > reserved // those of all partitions follow the keys of users
+	if r.kind != byPrefix || hasPages {
 		return HeadKey(nil), record.PrefixEnd(HeadKey(nil))
 	}
 	first, _ := r.Of(start)

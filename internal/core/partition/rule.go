@@ -110,6 +110,9 @@ func (r Rule) OfAll(keys [][]byte) (partition []byte, ok bool) {
 
 // OfRange returns the partition of all keys in [start, end), or false if they can have several. An empty end means no end.
 func (r Rule) OfRange(start, end []byte) (partition []byte, ok bool) {
+	if r.kind != byNothing && r.Reserves(start) { // a page ends with its partition key, and its random ID may contain a separator or a tag
+		return nil, false
+	}
 	partition, prefix, ok := r.split(start)
 	if limit := record.PrefixEnd(prefix); !ok || limit != nil && (len(end) == 0 || bytes.Compare(end, limit) > 0) {
 		return nil, false

@@ -52,6 +52,23 @@ func TestRanges(t *testing.T) {
 	})
 }
 
+// The pages of a collection may be in any partition, whatever bytes its ID has.
+func TestRangesOfPages(t *testing.T) {
+	id := []byte("x/{y}z/45678")
+	start, end := record.Bounds(partition.PagePrefix(id), nil, nil)
+	for _, text := range []string{"tag", "prefix:/:1", "prefix:/:2"} {
+		rule := must(partition.Parse(text))
+		if p, ok := rule.OfRange(start, end); ok {
+			t.Errorf("%s: the pages are all in the partition %q", text, p)
+		}
+		own, _ := rule.Of(rule.PageKey([]byte("a/{a}/key"), id, 1))
+		head := partition.HeadKey(own)
+		if lower, upper := rule.HeadRange(start, end); bytes.Compare(head, lower) < 0 || bytes.Compare(head, upper) >= 0 {
+			t.Errorf("%s: the head %q is not in [%q, %q)", text, head, lower, upper)
+		}
+	}
+}
+
 func FuzzDecodeRows(f *testing.F) {
 	f.Add(partition.Rows{{Key: []byte("k"), Record: record.Encode(record.Record{Version: ballot(0), Kind: record.Value}.Stamped(ballot(1))), Note: []byte("n")}}.Encode())
 	f.Add([]byte{1, 'k', 9})
