@@ -313,7 +313,7 @@ var namespaceSettings = []NamespaceSetting{
 				return nil
 			},
 		},
-		matters: hasSizeLimit,
+		matters: hasLimits,
 		phrase:  func(ns *Namespace) string { return ns.Limits.SizeText() },
 		line: func(ns *Namespace) (string, string) {
 			return "size limit", either(hasSizeLimit(ns), ns.Limits.SizeText(), "")
@@ -326,7 +326,7 @@ var namespaceSettings = []NamespaceSetting{
 		Inheritance: Inheritances{ForRestore: AtTheEnd, ForStandby: Followed, ForLink: NotInherited, ForConversion: AfterRecords},
 		field: fieldAt("evict", parseEither("evict", "refuse", "want refuse or evict"),
 			func(s *NamespaceSettings) **bool { return &s.Evict }, func(ns *Namespace) *bool { return &ns.Limits.Evict }),
-		matters: hasSizeLimit,
+		matters: hasLimits,
 		doc:     func(ns *Namespace) []any { return []any{"evicts,omitempty", ns.Limits.Evict} },
 	},
 	{
@@ -335,7 +335,7 @@ var namespaceSettings = []NamespaceSetting{
 		Inheritance: Inheritances{ForRestore: AtTheEnd, ForStandby: AtCreation, ForLink: NotInherited, ForConversion: AfterRecords},
 		field: fieldAt("max_rate_per_node", func(s string) (uint64, error) { return strconv.ParseUint(s, 0, 64) },
 			func(s *NamespaceSettings) **uint64 { return &s.MaxRatePerNode }, func(ns *Namespace) *uint64 { return &ns.Limits.MaxRatePerNode }),
-		matters: hasRateLimit,
+		matters: hasLimits,
 		phrase:  func(ns *Namespace) string { return ns.Limits.RateText() },
 		line: func(ns *Namespace) (string, string) {
 			return "rate limit", either(hasRateLimit(ns), ns.Limits.RateText(), "")
@@ -348,3 +348,7 @@ func hasReporting(ns *Namespace) bool { return ns.Reporting.Copies > 0 }
 func hasFeed(ns *Namespace) bool      { return ns.Feed.On() }
 func hasSizeLimit(ns *Namespace) bool { return ns.Limits.MaxBytes > 0 }
 func hasRateLimit(ns *Namespace) bool { return ns.Limits.MaxRatePerNode > 0 }
+
+// hasLimits lets a copy inherit all limits if it inherits one. A restore may replace a namespace whose own limits stay with the name, and an
+// old size limit would then evict restored records.
+func hasLimits(ns *Namespace) bool { return hasSizeLimit(ns) || hasRateLimit(ns) }

@@ -114,6 +114,7 @@ func TestInheritance(t *testing.T) {
 	plain := namespaceWith(t, unusualSettings(t, "conditional", "proposer-region"))
 	conditional := namespaceWith(t, unusualSettings(t, "w", "r"))
 	small := defaultsOf("a", 1)
+	throttled := namespaceWith(t, NamespaceSettings{MaxRatePerNode: new(uint64(100))})
 	for name, c := range map[string]struct {
 		got  NamespaceSettings
 		want []string
@@ -125,6 +126,7 @@ func TestInheritance(t *testing.T) {
 		"restore, automatic N":  {small.Inherited(ForRestore), []string{"conditional", "w", "r", "read-repair", "repair-chance", "hints", "ttl", "audit"}},
 		"restore, with records": {plain.InheritedAt(ForRestore, AfterRecords), []string{"feed", "feed-values"}},
 		"restore, at the end":   {plain.InheritedAt(ForRestore, AtTheEnd), []string{"max-bytes", "when-full", "max-rate-per-node"}},
+		"restore, one limit":    {throttled.InheritedAt(ForRestore, AtTheEnd), []string{"max-bytes", "when-full", "max-rate-per-node"}},
 		"restore, no limits":    {small.InheritedAt(ForRestore, AfterRecords, AtTheEnd), nil},
 		"standby": {conditional.Inherited(ForStandby), []string{"conditional", "partition", "read-repair", "repair-chance", "hints", "ttl", "audit",
 			"feed", "feed-values", "max-bytes", "when-full", "max-rate-per-node"}},
