@@ -160,9 +160,10 @@ type replicasField struct{ typedField[int] }
 
 func (f replicasField) read(text string, to *NamespaceSettings) error {
 	if text == "auto" {
-		to.AutomaticN = true
+		to.N, to.AutomaticN = nil, true
 		return nil
 	}
+	to.AutomaticN = false
 	if err := f.typedField.read(text, to); err != nil {
 		return fmt.Errorf("%w, or auto", err)
 	}
