@@ -206,7 +206,7 @@ func (s seriesFilter) of(reg *prometheus.Registry) prometheus.Gatherer {
 func NewRegistry(software string) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "kvasir_build_info", Help: "Always 1. The label has the version of the program.", ConstLabels: prometheus.Labels{"version": software},
+		Name: "kvasir_build_info", Help: "Always 1. The label has the version of the program, with its commit and date.", ConstLabels: prometheus.Labels{"version": software},
 	}, func() float64 { return 1 }))
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return reg
