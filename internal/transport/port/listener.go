@@ -80,6 +80,9 @@ func (l *Listener) Accept() (net.Conn, error) {
 		l.refuse(c)
 		return c, nil
 	}
+	if l.set.crowded(l.kind, l.set.counts[l.kind].Open.Load()) {
+		fixBuffers(raw)
+	}
 	l.idle.Add(1)
 	l.set.counts[l.kind].Open.Add(1)
 	l.mu.Lock()
