@@ -109,6 +109,7 @@ new namespace playground replaces the empty playground of kvctl dev.`,
 		},
 	}
 	addSettingFlags(cmd, &set, topology.ChangedAfterCreation)
+	showDefaults(cmd)
 	cmd.Flags().BoolVar(&redis, "redis", false, "create a namespace of the kind redis, with collections, transactions and scripts")
 	cmd.Flags().BoolVar(&database0, "database-0", false, "make the namespace database 0 for Redis clients; includes --conditional")
 	return cmd

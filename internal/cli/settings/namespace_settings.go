@@ -27,13 +27,30 @@ func addSettingFlags(cmd *cobra.Command, set *topology.NamespaceSettings, except
 	}
 }
 
-// settingFlag is the value of the flag for a setting. It has no default, because a setting that is not given keeps its value.
+// showDefaults adds to the help of each setting's flag what a new namespace gets without that flag.
+func showDefaults(cmd *cobra.Command) {
+	for _, k := range topology.NamespaceSettingRows() {
+		flag := cmd.Flags().Lookup(k.Name)
+		if flag != nil && k.Takes != "bool" {
+			flag.Usage += " (default: " + k.Default + ")"
+		}
+	}
+}
+
+// settingFlag is the value of the flag for a setting. A flag that is not given leaves the setting out of the request.
 type settingFlag struct {
 	setting topology.NamespaceSetting
 	target  *topology.NamespaceSettings
 }
 
-func (f settingFlag) String() string        { return "" }
+// String returns the default of a switch, which the help shows if it is true.
+func (f settingFlag) String() string {
+	if f.setting.Takes == "bool" {
+		return f.setting.Default
+	}
+	return ""
+}
+
 func (f settingFlag) Type() string          { return f.setting.Takes }
 func (f settingFlag) Set(text string) error { return f.setting.Read(text, f.target) }
 

@@ -53,6 +53,7 @@ var changed = map[string]string{
 	"kvorch     database_0: '-'":                     newDatabase0,
 	"kvctl namespace create --n count":               autoN,
 	"kvctl namespace set --n count":                  autoN,
+	`kvctl namespace create --partition RULE "key"`:  "the default is still key, and the help writes it without quotes",
 	"kvctl namespace create --one-round-trip on|off": worseSwitch,
 	"kvctl namespace set --one-round-trip on|off":    worseSwitch,
 	"kvnode --unasked_labels string":                 worseSwitch,
