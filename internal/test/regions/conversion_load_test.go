@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -140,6 +141,7 @@ func TestAConversionIsRefusedForQuorumsWithPlaces(t *testing.T) {
 
 // The source takes a pipeline in one round, and the target needs a round for each key.
 func TestAConversionEndsUnderALoadThatOutrunsTheCopier(t *testing.T) {
+	slow.Long(t)
 	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
 		const clients, keys, keySets = 4, 512, 16
 		c.do("namespace set default --redis")
@@ -227,6 +229,7 @@ func (c *cluster) throttle(rate uint64) (stop func()) {
 
 // Many large writers are held to the rate. Beside them, transactions that compete for two keys and single puts all succeed.
 func TestAThrottleBoundsTheRateAndFailsNoWrite(t *testing.T) {
+	slow.Long(t)
 	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
 		const rate, keys, seconds = 200, 100, 40
 		c.do("namespace set default --redis --partition tag")
@@ -300,6 +303,7 @@ func (c *cluster) keepLocking(clients int, latency time.Duration) (stop func() i
 }
 
 func TestAConversionEndsAmongLargeCommands(t *testing.T) {
+	slow.Long(t)
 	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
 		c.do("namespace set default --redis")
 		stop := c.keepLocking(1, 100*time.Millisecond)
