@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -53,7 +54,11 @@ type kvasir struct {
 func (k *kvasir) start(ctx context.Context) error {
 	first := loopback.Base(nil, 60+200*min(1, len(k.flags)))
 	port := first + 10 // node i has the ports from port+10(i-1), the orchestrator those from port-10
-	if err := k.kvctl(ctx, append([]string{"--nodes", strconv.Itoa(replicas), "--port", strconv.Itoa(port), "--detach"}, k.flags...)...); err != nil {
+	flags := append([]string{"--port", strconv.Itoa(port), "--detach"}, k.flags...)
+	if !slices.Contains(flags, "--nodes") {
+		flags = append(flags, "--nodes", strconv.Itoa(replicas))
+	}
+	if err := k.kvctl(ctx, flags...); err != nil {
 		return err
 	}
 	if err := k.readProcesses(); err != nil {
