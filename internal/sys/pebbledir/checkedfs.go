@@ -161,6 +161,8 @@ type checkedFile struct {
 	// broken is set once a write has failed. The checksum then ends before that write.
 	broken  bool
 	encoded []byte
+	// writtenName is the length of the name in sumFile, or 0 before the first sync. Later syncs write only what follows the name.
+	writtenName int
 }
 
 func (f *checkedFile) Write(b []byte) (int, error) {
@@ -182,8 +184,12 @@ func (f *checkedFile) syncWith(sync func() error) error {
 		return err
 	}
 	f.encoded = f.sum.appendTo(f.encoded[:0])
-	if _, err := f.sumFile.WriteAt(f.encoded, 0); err != nil || f.isLog {
+	if _, err := f.sumFile.WriteAt(f.encoded[f.writtenName:], int64(f.writtenName)); err != nil {
 		return err
+	}
+	f.writtenName = len(f.sum.name)
+	if f.isLog {
+		return nil
 	}
 	return f.sumFile.SyncData()
 }

@@ -7,6 +7,7 @@ import (
 	"hash/crc32"
 	"io"
 	"io/fs"
+	"math"
 	"path/filepath"
 	"regexp"
 	"syscall"
@@ -29,28 +30,32 @@ func checksumPath(path string) string {
 	return filepath.Join(filepath.Dir(path), checksumPrefix+match[1]+match[2])
 }
 
-// checksum describes the first bytes of a file, which are on disk. It is encoded as size(8) crc(4) name crc(4), big-endian. The last
-// CRC-32C is that of the encoding itself.
+// checksum describes the first bytes of a file, which are on disk. It is encoded as name size(4) crc(4) crc(4), big-endian. The last
+// CRC-32C is that of the encoding itself. Of a file beyond 4 GiB, it describes only the beginning.
 type checksum struct {
 	name      string
 	sizeBytes int64
 	crc       uint32
 }
 
+// figuresBytes is the size of what follows the name in the encoding.
+const figuresBytes = 12
+
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Write extends the checksum by the next bytes of the file.
 func (c *checksum) Write(b []byte) (int, error) {
-	c.sizeBytes += int64(len(b))
-	c.crc = crc32.Update(c.crc, castagnoli, b)
+	described := b[:min(int64(len(b)), math.MaxUint32-c.sizeBytes)]
+	c.sizeBytes += int64(len(described))
+	c.crc = crc32.Update(c.crc, castagnoli, described)
 	return len(b), nil
 }
 
 // appendTo appends the encoding to an empty buffer.
 func (c *checksum) appendTo(b []byte) []byte {
-	b = binary.BigEndian.AppendUint64(b, uint64(c.sizeBytes))
-	b = binary.BigEndian.AppendUint32(b, c.crc)
 	b = append(b, c.name...)
+	b = binary.BigEndian.AppendUint32(b, uint32(c.sizeBytes))
+	b = binary.BigEndian.AppendUint32(b, c.crc)
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
@@ -61,10 +66,11 @@ func readChecksum(disk vfs.FS, path string) (*checksum, error) {
 		return nil, nil
 	}
 	end := len(b) - 4
-	if err != nil || end < 12 || crc32.Checksum(b[:end], castagnoli) != binary.BigEndian.Uint32(b[end:]) {
+	if err != nil || len(b) <= figuresBytes || crc32.Checksum(b[:end], castagnoli) != binary.BigEndian.Uint32(b[end:]) {
 		return nil, err
 	}
-	return &checksum{name: string(b[12:end]), sizeBytes: int64(binary.BigEndian.Uint64(b)), crc: binary.BigEndian.Uint32(b[8:])}, nil
+	name, figures := b[:len(b)-figuresBytes], b[len(b)-figuresBytes:]
+	return &checksum{name: string(name), sizeBytes: int64(binary.BigEndian.Uint32(figures)), crc: binary.BigEndian.Uint32(figures[4:])}, nil
 }
 
 // verify returns ErrDamaged unless a file begins with the bytes that the checksum describes.
