@@ -46,6 +46,12 @@ func (p *pair) role(at *site) topology.StandbyRole {
 	return topology.Unpaired
 }
 
+// hasCopier reports whether a copier has been named for the standby. Right after a switch, none has.
+func (p *pair) hasCopier() bool {
+	ns := p.to.topology().Namespace(p.name)
+	return ns != nil && ns.CopierTerm != 0
+}
+
 func (p *pair) status(at *site) (*adminv1.GetStandbyResponse, error) {
 	return within(ringQuestion, at.control.GetStandby, &adminv1.GetStandbyRequest{Namespace: p.name})
 }
@@ -126,6 +132,9 @@ func (r *run) switchStandby(rng *rand.Rand) {
 // promoteStandby cuts the sites of a pair apart, and promotes the standby. That must then have the moment that it states.
 func (r *run) promoteStandby(rng *rand.Rand) {
 	r.withPair(rng, func(p *pair) {
+		if r.cfg.Has(Recoveries) && !p.hasCopier() {
+			return // only the orchestrators know its moment yet, and after their recovery it is rightly not promoted (rule 20 of control/cutover)
+		}
 		defer r.timeline.begin(Promotions)()
 		between(p.from, p.to, r.w.Net.Cut)
 		defer between(p.from, p.to, r.w.Net.Heal)
