@@ -158,7 +158,7 @@ func (p *Links) Go(node uint64, call *replicav1.Call, deadline time.Time, done f
 		}
 		return p.ownCalls.Go(call, deadline, done)
 	}
-	call.HasClients = p.cfg.Pacer.HasOwnClients()
+	call.HasClients = p.tellsOfClients(node, call)
 	return p.send(node, call, deadline, done)
 }
 

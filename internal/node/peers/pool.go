@@ -24,6 +24,8 @@ type peer struct {
 	// used is set if the link was used since Trim last looked, and unary counts the calls of a conn that are under way.
 	used  atomic.Bool
 	unary atomic.Int32
+	// toldOfClients is when a call to it last carried has_clients, in nanoseconds since 1970.
+	toldOfClients atomic.Int64
 
 	// Links.mu guards the rest. called is set once the node has opened a link to this one.
 	node              *topology.Node
