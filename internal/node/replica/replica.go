@@ -275,6 +275,7 @@ func (f *frame) serve(ctx context.Context, calls []*replicav1.Call) {
 			f.cfg.Pool.GoFor(&others, func() { f.serveOne(ctx, c) })
 		}
 	}
+	clear(calls) // a call of this node to itself leads to its reply, which must not stay in memory until the slowest call has ended
 	f.apply()
 	others.Wait()
 }

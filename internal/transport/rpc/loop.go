@@ -61,7 +61,10 @@ func (l *Loop[C, R]) run(ctx context.Context) {
 			l.proto.Prepare(p.call, uint64(i), uint32(max(1, p.deadline.Sub(now).Milliseconds())), 0)
 		}
 		rest := l.handle(ctx, now, calls, func(r R) {
-			frame[l.proto.ReplyID(r)].answered(r, l.proto.ReplyError(r))
+			id := l.proto.ReplyID(r)
+			p := frame[id]
+			frame[id] = nil // it leads to its reply, which must not stay in memory until the slowest call of the frame has ended
+			p.answered(r, l.proto.ReplyError(r))
 		})
 		if rest == nil {
 			continue

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"runtime"
+	"slices"
 	"sync"
 
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
@@ -90,6 +91,8 @@ func (q *queue[T]) take(size func(T) int) []T {
 	}
 	frame := q.mu.items[:n:n]
 	if rest := q.mu.items[n:]; len(rest) > 0 {
+		frame = slices.Clone(frame)
+		clear(q.mu.items[:n]) // the rest shares their array, and would keep them in memory
 		q.mu.items = rest
 		chans.Signal(q.wake)
 	} else {
