@@ -99,10 +99,14 @@ func (l *keyQueues) take(k namespacedKey, has []*keyChange) []*keyChange {
 	for n < len(queue) && len(has)+n < maxBatched && queue[n].sharesRoundWith(first) {
 		n++
 	}
-	if l.waiting[k] = queue[n:]; n == len(queue) {
+	if n == len(queue) {
 		l.waiting[k] = nil
+		return queue[:n:n]
 	}
-	return queue[:n:n]
+	taken := slices.Clone(queue[:n])
+	clear(queue[:n]) // the rest shares their array, and would keep their values and replies in memory
+	l.waiting[k] = queue[n:]
+	return taken
 }
 
 // takeIf returns the changes that wait for a key and meet a condition. The caller must serve the key.

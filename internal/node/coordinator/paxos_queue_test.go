@@ -1,7 +1,9 @@
 package coordinator
 
 import (
+	"runtime"
 	"testing"
+	"weak"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -34,5 +36,21 @@ func TestWhatADecidedRecordShows(t *testing.T) {
 		if l.decided(k, rec); c.Since != tc.want {
 			t.Errorf("%s: since is %d, want %d", name, c.Since, tc.want)
 		}
+	}
+}
+
+// The queue of a busy partition is never empty.
+func TestAQueueDoesNotKeepTheChangesOfARound(t *testing.T) {
+	l, k := keyQueues{waiting: map[namespacedKey][]*keyChange{}}, namespacedKey{1, "k"}
+	for range maxBatched + 1 {
+		l.enqueue(k, &keyChange{})
+	}
+	taken := weak.Make(l.take(k, nil)[0])
+	runtime.GC()
+	if taken.Value() != nil {
+		t.Error("a change is still in memory")
+	}
+	if n := l.length(k); n != 1 {
+		t.Errorf("%d changes wait, want 1", n)
 	}
 }

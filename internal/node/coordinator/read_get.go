@@ -202,7 +202,7 @@ func (g *getRequest) readOwnCopy(r *run, t *topology.Topology, ns *topology.Name
 			With("node", node.Name).With("vnode", v)
 	}
 	k := g.c.readOf(r, t, ns, readJob{key: g.GetKey()})
-	defer k.ahead.Done()
+	defer k.payloads.Done()
 	own, err := k.askOne(0, node.Incarnation)
 	if err != nil {
 		return err

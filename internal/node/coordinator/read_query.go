@@ -85,8 +85,15 @@ func (i *replicaQuery) name(node uint64) string { return i.topology.NodeName(nod
 
 // replicaCall is a call that asks a node. Everything that it needs is in one place, since two or three are made for each
 // read.
+//
+// It has no pointer to its query. A slow replica answers seconds after the read has ended, and all that time the values of the other
+// replicas would stay in memory, outside the memory budget.
 type replicaCall struct {
-	*replicaQuery
+	run      *run
+	topology *topology.Topology
+	trace    *trace
+	payloads *rpc.ReadAhead
+
 	reply reply
 	sent  time.Time
 	to    chan<- *reply
@@ -110,7 +117,7 @@ func (i *replicaQuery) ask(r reply, now time.Time, to chan<- *reply) {
 		}
 		i.trace.add(kvv1.TraceEvent_KIND_SENT, i.name(r.node), "%s", what)
 	}
-	q := &replicaCall{replicaQuery: i, reply: r, sent: now, to: to, read: replicav1.Read{
+	q := &replicaCall{run: i.run, topology: i.topology, trace: i.trace, payloads: i.payloads, reply: r, sent: now, to: to, read: replicav1.Read{
 		Namespace: i.namespace.ID, Vnode: i.vnode, Key: i.key, HeaderOnly: !r.Full, Now: uint64(i.now), Fence: uint64(i.fence),
 		BallotTime: uint64(i.ballot.Time), BallotIncarnation: i.ballot.Incarnation, Rows: i.rows, TrimHead: i.trimHead, SkipHead: i.skipHead,
 	}}
@@ -135,7 +142,7 @@ func (i *replicaQuery) askOne(slot int, node uint64) (*reply, error) {
 
 // answered is called once, and does not block.
 func (q *replicaCall) answered(answer *replicav1.Reply, err error) {
-	r, res := &q.reply, answer.GetRead()
+	c, r, res := q.run.c, &q.reply, answer.GetRead()
 	if r.err = err; err == nil {
 		r.Certificate, r.Promise, r.Clock = hlc.Timestamp(res.GetCertificate()), hlc.Timestamp(res.GetPromise()), hlc.Timestamp(res.GetClock())
 		r.fence = hlc.Timestamp(res.GetFence())
@@ -145,27 +152,28 @@ func (q *replicaCall) answered(answer *replicav1.Reply, err error) {
 		}
 	}
 	if r.err == nil {
-		q.c.latency.observe(r.node, time.Since(q.sent))
+		c.latency.observe(r.node, time.Since(q.sent))
 		q.run.lastReplier.Store(r.node)
 		if q.payloads != nil && !q.payloads.Add(q.run.ctx, len(r.raw)+len(r.page.GetRows())) {
 			r.Record, r.raw, r.page, r.err = record.Record{}, nil, nil, q.payloads.Err()
 		}
 	}
 	if q.trace != nil {
+		name := q.topology.NodeName(r.node)
 		switch {
 		case r.err != nil:
-			q.trace.add(kvv1.TraceEvent_KIND_FAILED, q.name(r.node), "%s", r.err)
-		case !q.ballot.IsZero():
-			q.trace.add(kvv1.TraceEvent_KIND_PROMISED, q.name(r.node), "%s", describe(r.Record))
+			q.trace.add(kvv1.TraceEvent_KIND_FAILED, name, "%s", r.err)
+		case q.read.GetBallotTime() != 0:
+			q.trace.add(kvv1.TraceEvent_KIND_PROMISED, name, "%s", describe(r.Record))
 		default:
-			q.trace.add(kvv1.TraceEvent_KIND_REPLIED, q.name(r.node), "%s", describe(r.Record))
+			q.trace.add(kvv1.TraceEvent_KIND_REPLIED, name, "%s", describe(r.Record))
 		}
 	}
 	good := r.err == nil
-	sample := fairshare.Sample{Node: r.node, Bytes: len(r.raw) + len(r.page.GetRows()), Sent: q.sent, Allowance: q.c.diskAllowance(r.node), Shared: answer.GetShared()}
+	sample := fairshare.Sample{Node: r.node, Bytes: len(r.raw) + len(r.page.GetRows()), Sent: q.sent, Allowance: c.diskAllowance(r.node), Shared: answer.GetShared()}
 	q.to <- r
 	if good {
-		q.c.cfg.Window.Observe(sample)
+		c.cfg.Window.Observe(sample)
 	}
 	q.run.replied(good)
 }

@@ -41,11 +41,12 @@ type keyRead struct {
 	readAt hlc.Timestamp
 	// fullAsked is set once a slot has been asked for the whole record. The others send headers.
 	fullAsked bool
-	found     []*reply
+	// found has the replies. foundSpace saves its allocation.
+	found      []*reply
+	foundSpace [topology.DefaultN]*reply
 	// failed counts the slots that have failed. stale has the newest epoch by which one refused.
 	failed int
 	stale  *staleError
-	ahead  rpc.ReadAhead
 	// winner is the greatest record found. Its kind is 0 if none was.
 	winner   record.Record
 	raw      []byte // winner's encoding; nil until its payload is here
@@ -75,9 +76,9 @@ func (c *Coordinator) readOnce(r *run, job readJob) (*keyRead, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer k.ahead.Done()
+	defer k.payloads.Done()
 	if k.collect() != nil {
-		return nil, k.ahead.Err() // without room for the value, the caller must not read it again
+		return nil, k.payloads.Err() // without room for the value, the caller must not read it again
 	}
 	k.decide()
 	if k.winner.Kind == record.Value && k.raw == nil || k.winner.ExpiresAt != 0 || k.winner.Locked() || k.winner.Written().Compare(job.least) < 0 || !k.agreed() ||
@@ -98,7 +99,7 @@ func (c *Coordinator) newRead(r *run, job readJob) (*keyRead, error) {
 	order := c.readOrder(k.slots)
 	want := k.chooseGoal(setOf(order))
 	k.setCandidates(want.Prefer(order), 1)
-	k.found = make([]*reply, 0, len(k.order))
+	k.found = k.foundSpace[:0]
 	if live := setOf(k.order); !want.MetBy(live) {
 		c.metrics.notEnough.Inc()
 		return nil, shortOf(&want, live, k.slots, t, c.cfg.Peers.Alive)
@@ -111,7 +112,7 @@ func (c *Coordinator) newRead(r *run, job readJob) (*keyRead, error) {
 // readOf returns a read that has no slots yet.
 func (c *Coordinator) readOf(r *run, t *topology.Topology, ns *topology.Namespace, job readJob) *keyRead {
 	k := &keyRead{job: job, replicaQuery: replicaQuery{c: c, run: r, topology: t, namespace: ns, vnode: t.VnodeOf(ns, job.key), key: job.key, trace: job.trace}}
-	k.payloads = &k.ahead
+	k.payloads = &rpc.ReadAhead{}
 	return k
 }
 
@@ -125,7 +126,7 @@ func (k *keyRead) again(r *run, order []int) *keyRead {
 
 // conclude waits for the replies, and repairs what it finds stale.
 func (k *keyRead) conclude() error {
-	defer k.ahead.Done()
+	defer k.payloads.Done()
 	if err := k.collect(); err != nil {
 		return err
 	}
@@ -162,15 +163,15 @@ func (k *keyRead) collect() error {
 	enough, err := k.run.gather(&k.gathering, k.began, k.askNext, func() (int, int, error) {
 		k.take()
 		switch {
-		case k.ahead.Err() != nil:
-			return 0, 0, k.ahead.Err() // there is no room for another replica's value either
+		case k.payloads.Err() != nil:
+			return 0, 0, k.payloads.Err() // there is no room for another replica's value either
 		case k.stale != nil:
 			return 0, 0, &staleError{k.tooFew(k.lastErr), k.stale.epoch, k.stale.node}
 		}
 		surplus := k.surplus()
 		return len(k.found) - surplus, k.failed + surplus, nil
 	})
-	if enough || k.ahead.Err() != nil || k.stale != nil {
+	if enough || k.payloads.Err() != nil || k.stale != nil {
 		return err
 	}
 	return k.tooFew(cmp.Or(err, k.lastErr))

@@ -71,7 +71,12 @@ func (k *keyRun) serve(r *run) {
 	}
 }
 
-func (k *keyRun) answered() { k.answer(k.err) }
+// answered lets go of the request and its reply. Calls to slow replicas, and timers that were stopped, keep the run in memory for longer.
+func (k *keyRun) answered() {
+	q := k.keyRequest
+	k.keyRequest, k.admitted.Key, k.admitted.lastWrite = nil, nil, nil
+	q.answer(k.err)
+}
 
 // message is what the requests of clients have in common.
 type message interface {

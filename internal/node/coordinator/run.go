@@ -87,7 +87,13 @@ type funcTask struct {
 }
 
 func (e *funcTask) serve(r *run) { e.do(r) }
-func (e *funcTask) answered()    { e.ended() }
+
+// answered lets go of the functions, for the reason that keyRun.answered gives.
+func (e *funcTask) answered() {
+	ended := e.ended
+	e.do, e.ended = nil, nil
+	ended()
+}
 
 // detach begins work that outlives the request of its caller. It does not block.
 func (c *Coordinator) detach(do func(*run)) {

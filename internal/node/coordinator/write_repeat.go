@@ -141,7 +141,7 @@ func (v *vnodeWrite) readForRepeat(r *run, ns *topology.Namespace, key []byte, s
 		if k, err = v.c.newRead(r, job); err != nil {
 			return err
 		}
-		defer k.ahead.Done()
+		defer k.payloads.Done()
 		goal := k.namespace.WritesFrom(v.c.regionIn(k.topology, k.namespace), v.quorum)[0]
 		if live := setOf(k.order); k.fellBack && !goal.MetBy(live) {
 			return shortOf(&goal, live, k.slots, k.topology, v.c.cfg.Peers.Alive)
