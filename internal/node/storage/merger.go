@@ -41,13 +41,15 @@ func (m *vnodeMerger) visit(task *background.Task, f func(vnode uint32, key, rec
 			return nil
 		}
 		if c.at(c.iter.Next()) {
-			if m.Len() > 1 && c.atLargeValue() {
+			if m.Len() > 1 && (m.keepsTooMuch(c) || c.atLargeValue()) {
+				m.keptBytes -= c.keptBytes
 				c.park()
 			}
 			heap.Fix(m, 0)
 			continue
 		}
 		heap.Pop(m)
+		m.keptBytes -= c.keptBytes
 		if err := cmp.Or(c.iter.Error(), c.iter.Close()); err != nil {
 			return err
 		}
@@ -70,6 +72,8 @@ type cursor struct {
 	key, value []byte
 	// from is where a parked cursor continues, and upper is where its range ends.
 	from, upper []byte
+	// loadedBytes is the size of all blocks that iter has loaded. keptBytes is the most that one step has loaded, if that was much.
+	loadedBytes, keptBytes uint64
 }
 
 // A cursor is parked at a value above parkedValueBytes, and begins without a copy of one above copiedValueBytes.
@@ -77,6 +81,22 @@ const (
 	parkedValueBytes = 2 * iteratorBytes
 	copiedValueBytes = 2 << 10
 )
+
+// maxKeptBytes bounds the large blocks that the iterators of one scan keep. Pebble reports only their compressed sizes.
+const maxKeptBytes = 8 << 20
+
+// keepsTooMuch notes the blocks that a cursor has loaded in its last step, and reports whether it has to be parked for them. A cursor at a
+// small value may have large blocks, too: those with a neighbouring value, or with an overwritten one in a lower level.
+func (m *vnodeMerger) keepsTooMuch(c *cursor) bool {
+	loaded := c.iter.Stats().InternalStats.BlockBytes
+	step := loaded - c.loadedBytes
+	c.loadedBytes = loaded
+	if step > 2*parkedValueBytes && step > c.keptBytes {
+		m.keptBytes += step - c.keptBytes
+		c.keptBytes = step
+	}
+	return c.keptBytes > 0 && m.keptBytes > maxKeptBytes
+}
 
 // open gives the cursor an iterator at the first key from lower on, and reports whether there is such a key.
 func (c *cursor) open(base *pebble.Iterator, lower []byte) (bool, error) {
@@ -107,6 +127,7 @@ func (c *cursor) park() {
 	c.from = bytes.Clone(c.iter.Key())
 	c.iter.Close() // an iterator that is at a key has no error
 	c.iter, c.key = nil, c.from[placeKeyLen:]
+	c.loadedBytes, c.keptBytes = 0, 0
 }
 
 // vnodeMerger visits the records of several vnodes in key order. It is a heap of cursors, the smallest
@@ -114,6 +135,8 @@ func (c *cursor) park() {
 type vnodeMerger struct {
 	base    *pebble.Iterator
 	cursors []*cursor
+	// keptBytes is the sum of those of the cursors.
+	keptBytes uint64
 	// scout finds the first records of all vnodes. It has limits instead of bounds for each, which would make it search every level again.
 	scout *pebble.Iterator
 	// least has the least first keys so far, in order, and as many as records are expected to be visited.

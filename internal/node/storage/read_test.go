@@ -3,6 +3,7 @@ package storage
 import (
 	"bytes"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -82,6 +83,34 @@ func TestScanOfLargeValuesKeepsFewBlocks(t *testing.T) {
 	})
 	if err != nil || !slices.Equal(visited, keys) {
 		t.Errorf("visited %v, %v", visited, err)
+	}
+}
+
+// A block may be large although the value at the cursor is small: here a lower level has the value that was overwritten.
+func TestScanOfOverwrittenLargeValuesKeepsFewBlocks(t *testing.T) {
+	s := open(t, vfs.NewMem())
+	defer closeStore(t, s)
+	const count = 48
+	large := make([]byte, 1<<20)
+	rand.NewChaCha8([32]byte{}).Read(large)
+	var vnodes []uint32
+	for vnode := range uint32(count) {
+		vnodes = append(vnodes, vnode)
+		put(t, s, Write{Namespace: 1, Vnode: vnode, Key: []byte("b"), Record: value(1, string(large))})
+	}
+	noError(t, s.db.Compact(t.Context(), []byte{0}, []byte{0xff}, false))
+	for _, vnode := range vnodes {
+		put(t, s, Write{Namespace: 1, Vnode: vnode, Key: []byte("a"), Record: value(2, strings.Repeat("y", 2*copiedValueBytes))})
+		put(t, s, Write{Namespace: 1, Vnode: vnode, Key: []byte("b"), Record: value(2, "small")})
+	}
+	visited, most := 0, int64(0)
+	noError(t, s.Scan(1, vnodes, nil, nil, func(uint32, []byte, []byte) bool {
+		visited++
+		most = max(most, s.db.Metrics().TableIters)
+		return true
+	}))
+	if visited != 2*count || most > count/2 {
+		t.Errorf("%d of %d records were visited, with up to %d iterators of tables", visited, 2*count, most)
 	}
 }
 
