@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/kvasirdb/kvasir/internal/sys/memlimit"
 	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/slowlog"
 )
@@ -25,7 +26,7 @@ func NewBudget(memoryBytes uint64) *budget.Budget {
 	if memoryBytes == 0 {
 		return budget.New(budget.UsualPoolBytes)
 	}
-	return budget.New(int64(max(memoryBytes/poolShare, leastPoolBytes)))
+	return budget.NewWithinHeap(int64(max(memoryBytes/poolShare, leastPoolBytes)), memlimit.Unused)
 }
 
 // awaitMemory takes what the request needs besides its message.

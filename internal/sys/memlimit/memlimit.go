@@ -1,5 +1,5 @@
-// Package memlimit keeps bursts of large allocations from outrunning the garbage collector. It never refuses anything, and does not bound
-// what stays alive.
+// Package memlimit says how far the heap is below the memory limit, and keeps bursts of large allocations from outrunning the garbage
+// collector. It never refuses anything, and does not bound what stays alive.
 //
 // Go's memory limit is soft. The collector marks in the background, and lets the program allocate meanwhile. Values of 16 MiB are copied in
 // milliseconds, so on a busy machine one cycle sees hundreds of MiB more, and the kernel kills the process before that garbage is freed.

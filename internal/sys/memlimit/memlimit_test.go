@@ -36,3 +36,17 @@ func TestOnlyLargeSizesNearTheLimitWait(t *testing.T) {
 		}
 	}
 }
+
+func TestUnusedCountsOnlyWhatIsAlive(t *testing.T) {
+	const size = 64 << 20
+	runtime.GC()
+	before := Unused()
+	alive := make([]byte, size)
+	runtime.GC()
+	during := Unused()
+	runtime.KeepAlive(alive)
+	runtime.GC()
+	if after := Unused(); before-during < size*9/10 || after-during < size*9/10 {
+		t.Errorf("%d bytes lower it by %d, and their end raises it by %d", size, before-during, after-during)
+	}
+}

@@ -31,7 +31,9 @@ const (
 // it may grow without a limit. Without the lane, a hundred transactions that are half read would wait for each other for ever.
 type Budget struct {
 	poolBytes int64
-	mu        struct {
+	// unused is nil, or returns how much more memory the process can keep alive.
+	unused func() int64
+	mu     struct {
 		sync.Mutex
 		// pooled is the sum of all accounts but the one in the lane.
 		pooled int64
@@ -55,6 +57,29 @@ type waiter struct {
 
 // New returns a budget whose shared pool has a size.
 func New(poolBytes int64) *Budget { return &Budget{poolBytes: poolBytes} }
+
+// NewWithinHeap returns a budget whose pool shrinks while the process is short of memory. unused returns how much more memory the process
+// can keep alive. It must not block.
+func NewWithinHeap(poolBytes int64, unused func() int64) *Budget {
+	return &Budget{poolBytes: poolBytes, unused: unused}
+}
+
+const (
+	// estimateMargin is how many times its estimate a request is assumed to take while the process is short of memory.
+	estimateMargin = 2
+	// leastPoolShare is the part of the pool that always remains, so that requests of medium size need not queue for the lane.
+	leastPoolShare = 8
+)
+
+// free returns how much of the pool is free.
+// REQUIRES: b.mu is held.
+func (b *Budget) free() int64 {
+	pool := b.poolBytes
+	if b.unused != nil {
+		pool = min(pool, max(b.unused()/estimateMargin, pool/leastPoolShare))
+	}
+	return pool - b.mu.pooled
+}
 
 // Use is the state of a budget.
 type Use struct {
@@ -91,7 +116,7 @@ func (a *Account) need(bytes int64) int64 { return a.held + 2*bytes }
 // REQUIRES: budget.mu is held.
 func (a *Account) fitsPool(bytes int64) bool {
 	b := a.budget
-	return a.held+bytes <= SmallBytes || a.need(bytes) <= b.poolBytes-b.mu.pooled
+	return a.held+bytes <= SmallBytes || a.need(bytes) <= b.free()
 }
 
 // add changes what the account holds.
@@ -141,7 +166,7 @@ func (a *Account) TrySpare(bytes int) bool {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.mu.waiters) > 0 || a.need(int64(bytes)) > b.poolBytes-b.mu.pooled {
+	if len(b.mu.waiters) > 0 || a.need(int64(bytes)) > b.free() {
 		return false
 	}
 	a.add(int64(bytes))
@@ -224,7 +249,7 @@ func (a *Account) Release(bytes int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	a.add(-int64(bytes))
-	if b.mu.lane == a && (a.held <= SmallBytes || 2*a.held <= b.poolBytes-b.mu.pooled) {
+	if b.mu.lane == a && (a.held <= SmallBytes || 2*a.held <= b.free()) {
 		b.setLane(nil)
 	}
 	b.grant()

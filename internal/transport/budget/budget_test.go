@@ -36,6 +36,25 @@ func TestHoardersLeaveRoomForOthers(t *testing.T) {
 	}
 }
 
+func TestThePoolShrinksWhileTheHeapIsNearlyFull(t *testing.T) {
+	unused := int64(0)
+	b := NewWithinHeap(64*mib, func() int64 { return unused })
+	for _, c := range []struct {
+		unused    int64
+		mostBytes int
+	}{{1000 * mib, 32 * mib}, {64 * mib, 16 * mib}, {0, 4 * mib}, {-50 * mib, 4 * mib}} {
+		unused = c.unused
+		a := b.Open()
+		if a.TrySpare(c.mostBytes+1) || !a.TrySpare(c.mostBytes) {
+			t.Fatalf("with %d MiB unused, the most that one client gets of the pool is not %d MiB", c.unused/mib, c.mostBytes/mib)
+		}
+		a.Release(c.mostBytes)
+	}
+	if !b.Open().Try(100 * mib) {
+		t.Error("the lane is closed")
+	}
+}
+
 func TestAWaitEndsWithARetryableError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := New(mib)
