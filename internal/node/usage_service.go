@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"iter"
 	"slices"
 	"time"
 
@@ -26,7 +27,7 @@ type usageService struct {
 }
 
 func (s usageService) GetNamespaceUse(ctx context.Context, _ *adminv1.GetNamespaceUseRequest) (*adminv1.GetNamespaceUseResponse, error) {
-	return &adminv1.GetNamespaceUseResponse{Namespaces: slices.DeleteFunc(s.node.namespaceUse(), func(u *adminv1.NamespaceUse) bool {
+	return &adminv1.GetNamespaceUseResponse{Namespaces: slices.DeleteFunc(s.node.namespaceUse(s.node.quota.Sizes), func(u *adminv1.NamespaceUse) bool {
 		return !s.node.mayWatch(ctx, u.GetNamespaceId())
 	})}, nil
 }
@@ -85,13 +86,13 @@ func (n *Node) shownKey(ctx context.Context, namespace uint32, key []byte) []byt
 	return key
 }
 
-// namespaceUse returns the use of the namespaces that have had requests of late, or have a size.
-func (n *Node) namespaceUse() []*adminv1.NamespaceUse {
+// namespaceUse returns the use of the namespaces that have had requests of late, and of those that sizes yields.
+func (n *Node) namespaceUse(sizes iter.Seq2[uint32, uint64]) []*adminv1.NamespaceUse {
 	all, listed := n.usage.Recent(), map[uint32]bool{}
 	for _, u := range all {
 		u.SizeBytes, listed[u.GetNamespaceId()] = n.quota.Size(u.GetNamespaceId()), true
 	}
-	for id, size := range n.quota.Sizes {
+	for id, size := range sizes {
 		if !listed[id] {
 			all = append(all, &adminv1.NamespaceUse{NamespaceId: id, SizeBytes: size})
 		}
@@ -111,7 +112,7 @@ func (n *Node) troubled() []*adminv1.NamespaceUse {
 		}
 		return u.GetSlow() + u.GetAborted() + u.GetLimited()
 	}
-	all := slices.DeleteFunc(n.namespaceUse(), func(u *adminv1.NamespaceUse) bool { return trouble(u) == 0 })
+	all := slices.DeleteFunc(n.namespaceUse(n.quota.NearLimit), func(u *adminv1.NamespaceUse) bool { return trouble(u) == 0 })
 	slices.SortFunc(all, func(a, b *adminv1.NamespaceUse) int { return cmp.Compare(trouble(b), trouble(a)) })
 	return all[:min(len(all), maxTroubled)]
 }

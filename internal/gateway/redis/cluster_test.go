@@ -27,7 +27,9 @@ type cluster struct {
 	gateways []string
 	nodes    []*node.Node
 	control  adminv1.ControlServiceClient
-	admins   []string
+	// status is that of the first node.
+	status adminv1.StatusServiceClient
+	admins []string
 	*client.Client
 }
 
@@ -80,6 +82,7 @@ func startClusterWith(t testing.TB, nodes int, memoryBytes uint64, change ...fun
 	}
 	t.Cleanup(func() { conn.Close() })
 	c.control = adminv1.NewControlServiceClient(conn)
+	c.status = adminv1.NewStatusServiceClient(conn)
 	c.namespace(ctx, t, "1", true)
 	if c.Client, err = client.New(ctx, endpoints); err != nil {
 		t.Fatal(err)

@@ -2,12 +2,14 @@ package redis_test
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
@@ -51,6 +53,11 @@ func TestFullNamespace(t *testing.T) {
 		t.Errorf("the refusal does not say what to do: %s", refusal)
 	}
 	r.want("*4\r\n$9\r\nmaxmemory\r\n$6\r\n100000\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n", "config", "get", "maxmemory*")
+	reportedNearLimit := func() bool {
+		status, err := c.status.GetNodeStatus(t.Context(), &adminv1.GetNodeStatusRequest{})
+		return err == nil && slices.ContainsFunc(status.GetStatus().GetTroubled(), func(u *adminv1.NamespaceUse) bool { return u.GetSizeBytes() >= 100_000 })
+	}
+	await.Until(t, "the status has the namespace", reportedNearLimit)
 	r.says("OOM", "eval", "redis.call('del', 'n') return redis.call('set', 'new', 1)", "0")
 	r.want(":11\r\n", "incr", "n")
 	r.want(":1\r\n", "expire", "n", "1000")
@@ -61,6 +68,7 @@ func TestFullNamespace(t *testing.T) {
 		}
 	}
 	r.until("+OK", "set", "new", "1")
+	await.Until(t, "the status no longer has the namespace", func() bool { return !reportedNearLimit() })
 	if evicted := r.infoNumber("stats", "evicted_keys"); evicted != 0 {
 		t.Errorf("%d keys were evicted", evicted)
 	}

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -54,6 +55,8 @@ type Monitor struct {
 	cfg Config
 	// places has a *measurement for each storage.Place.
 	places sync.Map
+	// mostBytes is at least the size of the largest partition. Each status asks for Large, which need not visit all places if that is small.
+	mostBytes atomic.Uint64
 }
 
 // measurement has the largest partitions of a place, the largest first, and what the place had in all.
@@ -61,6 +64,13 @@ type measurement struct {
 	sizes      []Size
 	use        storage.Use
 	tableBytes uint64
+}
+
+func (m *measurement) largestBytes() uint64 {
+	if len(m.sizes) == 0 {
+		return 0
+	}
+	return m.sizes[0].Bytes
 }
 
 // New returns a monitor. Run does the work.
@@ -117,6 +127,9 @@ func (m *Monitor) Largest() (all []Size) {
 // Large returns the size of each namespace's largest partition, if that has half of the limit or more.
 func (m *Monitor) Large() map[uint32]uint64 {
 	large := map[uint32]uint64{}
+	if m.mostBytes.Load() < m.limit()/2 {
+		return large
+	}
 	for _, last := range m.places.Range {
 		if sizes := last.(*measurement).sizes; len(sizes) > 0 && m.isLarge(sizes[0]) {
 			large[sizes[0].Namespace] = max(large[sizes[0].Namespace], sizes[0].Bytes)
@@ -151,16 +164,23 @@ func (m *Monitor) Measure(ctx context.Context) (err error) {
 			m.cfg.Pacer.Yield(ctx, pace.MeasurePartitions, time.Since(began), nil)
 		}
 	}
-	for p := range m.places.Range {
-		if !held[p.(storage.Place)] {
+	mostBytes := uint64(0)
+	for p, last := range m.places.Range {
+		if held[p.(storage.Place)] {
+			mostBytes = max(mostBytes, last.(*measurement).largestBytes())
+		} else {
 			m.places.Delete(p)
 		}
 	}
+	m.mostBytes.Store(mostBytes)
 	return err
 }
 
 func (m *Monitor) measure(ctx context.Context, p storage.Place, rule partition.Rule) error {
-	last, next := m.of(p), &measurement{tableBytes: m.cfg.Store.TableBytes(p)}
+	last, next := m.of(p), &measurement{}
+	if last.use.Records == 0 || last.use.Bytes > smallBytes { // asking the tables costs more than measuring a small place
+		next.tableBytes = m.cfg.Store.TableBytes(p)
+	}
 	change := max(next.tableBytes, last.tableBytes) - min(next.tableBytes, last.tableBytes)
 	if last.tableBytes > smallBytes && change < last.tableBytes/changeParts && !slices.ContainsFunc(last.sizes, m.isLarge) {
 		return nil
@@ -174,6 +194,7 @@ func (m *Monitor) measure(ctx context.Context, p storage.Place, rule partition.R
 	}
 	if err == nil {
 		m.places.Store(p, next)
+		m.mostBytes.Store(max(m.mostBytes.Load(), next.largestBytes()))
 	}
 	return err
 }

@@ -67,6 +67,8 @@ type Monitor struct {
 	Aggregator Aggregator
 	// namespaces has those with a size limit. Only Run replaces the map.
 	namespaces atomic.Pointer[map[uint32]*namespace]
+	// near has the identifiers of those that were near their limits when Run last looked at them.
+	near sync.Map
 	// resting counts the passes that rest.
 	resting atomic.Int32
 }
@@ -105,6 +107,15 @@ func (m *Monitor) Size(id uint32) uint64 {
 func (m *Monitor) Sizes(yield func(id uint32, bytes uint64) bool) {
 	for id, n := range *m.namespaces.Load() {
 		if !yield(id, n.total.Load()) {
+			return
+		}
+	}
+}
+
+// NearLimit is Sizes for the namespaces that are near their limits. Its time does not grow with the number of the others.
+func (m *Monitor) NearLimit(yield func(id uint32, bytes uint64) bool) {
+	for id := range m.near.Range {
+		if !yield(id.(uint32), m.Size(id.(uint32))) {
 			return
 		}
 	}
@@ -181,6 +192,11 @@ func (r *reporter) step(ctx context.Context, t *topology.Topology) {
 	for id, n := range due {
 		ns := t.NamespaceByID(id)
 		r.logChange(ns, n)
+		if ns.Limits.Near(n.total.Load()) {
+			r.near.Store(id, nil)
+		} else {
+			r.near.Delete(id)
+		}
 		if begun < maxNewPasses || cutoffs[id] != 0 {
 			if p := r.nextPass(t, ns, n, cutoffs[id]); p != nil {
 				begun++
@@ -236,6 +252,11 @@ func (m *Monitor) follow(t *topology.Topology) {
 	}
 	m.cfg.Store.Sizes.Track(rules)
 	m.namespaces.Store(&is)
+	for id := range m.near.Range {
+		if is[id.(uint32)] == nil {
+			m.near.Delete(id)
+		}
+	}
 }
 
 // places returns those of a namespace that this node serves reads of, and those among them whose first live replica it is.
