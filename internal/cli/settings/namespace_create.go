@@ -98,7 +98,7 @@ new namespace playground replaces the empty playground of kvctl dev.`,
 				values := map[string]string{topology.KeyDatabase0: args[0]}
 				if t, err := cluster.Topology(cmd.Context()); err == nil && redis && t.Settings.MaxValueBytes == topology.DefaultSettings().MaxValueBytes {
 					values["max_value_bytes"] = redisValueBytes
-					resp.Warnings = append(resp.Warnings, "max_value_bytes is now "+redisValueBytes+", for all namespaces; nodes with less than 1 GiB of memory need a lower one")
+					resp.Warnings = append(resp.Warnings, "max_value_bytes is now "+redisValueBytes+", for all namespaces")
 				}
 				if _, err := cluster.Leader().UpdateSettings(cmd.Context(), &adminv1.UpdateSettingsRequest{Values: values}); err != nil {
 					return terminal.Reworded(err, "namespace %s was created, but is not database 0: %s. Then run kvctl config set %s %[1]s",

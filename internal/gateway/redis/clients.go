@@ -74,8 +74,9 @@ func (c *conn) showActivity(args [][]byte) {
 	a.replies.Store(int32(cap(c.out)))
 }
 
-// blocks counts the client as blocked until the function is called.
+// blocks counts the client as blocked until the function is called. It gives up its turn, which the command that it waits for may need.
 func (c *conn) blocks() (end func()) {
+	c.endTurn()
 	c.blocked.Add(1)
 	c.activity.blocked.Store(true)
 	return func() {

@@ -58,6 +58,7 @@ type conn struct {
 	transactionMemory budget.Reservation
 	// working counts the memory of the commands that run: see workingBytes.
 	working budget.Reservation
+	turn    turn
 	// listener is set from the first subscription on.
 	listener *listener
 	// tracker is set while tracking is on. caching is set from CLIENT CACHING YES until after the next command or transaction.
@@ -276,6 +277,8 @@ func (c *conn) run(commands [][][]byte) error {
 
 // runCalls runs the calls of some commands side by side.
 func (c *conn) runCalls(calls []call, commands [][][]byte) {
+	c.awaitTurn(calls)
+	defer c.endTurn()
 	if c.queue == nil && !slices.ContainsFunc(calls, call.outlivesClient) {
 		c.watchForDeparture()
 		defer c.endWatch()

@@ -199,6 +199,9 @@ func (r *directRows) Operate(ops []engine.Operation) error {
 					return
 				}
 				bytes := len(ops[i].Value)
+				if ops[i].Verb == engine.Read {
+					r.sizes.Note(r.namespace, ops[i].Key, bytes)
+				}
 				if size.Add(int64(bytes)) <= budget.SmallBytes {
 					continue
 				}

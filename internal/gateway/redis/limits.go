@@ -51,7 +51,8 @@ func (c *conn) workingBytes(commands [][][]byte) int {
 	return bytes
 }
 
-// expectedReply returns the size of the last reply for the first key of a read, if that was large.
+// expectedReply returns the size of the last reply for the first key of a read, if that was large. For MGET, which may never have had a
+// reply, it is at least the sum of the large values that were seen of the other keys.
 func (c *conn) expectedReply(args [][]byte) int {
 	if len(args) < 2 || c.queue != nil {
 		return 0
@@ -60,7 +61,13 @@ func (c *conn) expectedReply(args [][]byte) int {
 	if bytes > 0 && engine.Find(args).TraitsOf(args).Has(engine.Writes) {
 		return 0
 	}
-	return bytes
+	others := 0
+	if len(args) > 2 && strings.EqualFold(string(args[0]), "mget") {
+		for _, key := range args[2:] {
+			others += c.sizes.Expected(c.namespace, key)
+		}
+	}
+	return max(bytes, min(others, engine.SmallBytes))
 }
 
 // affordable returns the first commands of a pipeline, as many as the memory budget lets run at once. It waits only for the memory of

@@ -176,12 +176,14 @@ func (c *conn) runWindow(w *window) (err error) {
 	commands, began := w.units[0].sent[:w.commands], time.Now()
 	c.begin(commands)
 	c.transport.Begin(len(w.groups))
+	c.turns.take(&c.turn, c.namespace, len(w.groups), c.ctx.Done())
 	var others sync.WaitGroup
 	for _, g := range w.groups[1:] {
 		c.cfg.Pool.GoFor(&others, func() { g.run(w.path) })
 	}
 	w.groups[0].run(w.path)
 	others.Wait()
+	c.endTurn()
 	size, each := 0, time.Since(began)/time.Duration(w.commands)
 	for _, g := range w.groups {
 		size += len(g.reply)

@@ -108,6 +108,7 @@ type Server struct {
 	lastID     atomic.Int64
 	blocked    atomic.Int64 // clients that wait for replicas or keys
 	sizes      budget.Sizes
+	turns      *turns
 	refusalLog *rate.Limiter
 	waiters    waiting.Queues
 	keyLocks   keyLocks
@@ -132,6 +133,7 @@ func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, gateway: cfg.Transport.NewGateway(), started: time.Now(), most: rpc.MaxGatewayConns(), metrics: newMetrics(cfg.Metrics), env: newEnv(&cfg), functions: sessionCommands()}
 	s.mu.open, s.keyLocks.of = map[net.Conn]struct{}{}, map[string]*keyLock{}
 	s.mu.clients = map[int64]*conn{}
+	s.turns = newTurns(cfg.MemoryBytes)
 	s.refusalLog = rate.NewLimiter(1, 10)
 	s.feeds.of = map[uint32]*feed{}
 	s.primaries.Store(&primaries{})
