@@ -78,6 +78,9 @@ func (r *rig) mixes() iter.Seq[[]flood] {
 	}
 }
 
+// mostCopiedBytes bounds the values of a flood of Go clients. Each client copies its value, and the machine has to hold all the copies.
+const mostCopiedBytes = 1 << 30
+
 // drawMix returns one to three floods, which have at most so many clients together.
 func drawMix(rng *rand.Rand, clients int) (mix []flood) {
 	names := slices.Sorted(maps.Keys(floodKinds))
@@ -89,6 +92,9 @@ func drawMix(rng *rand.Rand, clients int) (mix []flood) {
 		name := names[rng.IntN(len(names))]
 		kind := floodKinds[name]
 		f := flood{name, min(clients/count, kind.mostClients), kind.sizes[rng.IntN(len(kind.sizes))]}
+		if name == "go-put" {
+			f.clients = min(f.clients, mostCopiedBytes/f.size)
+		}
 		f.clients = max(f.clients>>(rng.IntN(3)*rng.IntN(3)), 1)
 		mix = append(mix, f)
 	}
