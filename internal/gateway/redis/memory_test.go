@@ -2,6 +2,7 @@ package redis_test
 
 import (
 	"bytes"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -100,4 +101,25 @@ func TestATransactionWithoutMemoryMayBeTriedAgain(t *testing.T) {
 	small.want(":0\r\n", "exists", "0", "k")
 	inLane.want("+OK\r\n", "discard")
 	refused.queue(7, value)
+}
+
+// A node of this size runs 1,024 commands at once. If blocked clients counted, the push that they wait for would never run.
+func TestBlockedClientsHoldNoTurns(t *testing.T) {
+	slow.Test(t)
+	const workers = 1100
+	c := startClusterWith(t, 1, 512<<20)
+	producer := c.partitioned(t, "none")[0]
+	var blocked []*talk
+	for range workers {
+		worker := c.dialTo(t, 0, "none")
+		worker.send(resp.Encode("blpop", "jobs", "0"))
+		blocked = append(blocked, worker)
+	}
+	await.Until(t, "all workers are blocked", func() bool { return producer.infoNumber("clients", "blocked_clients") == workers })
+	producer.want(":"+strconv.Itoa(workers)+"\r\n", append([]string{"rpush", "jobs"}, slices.Repeat([]string{"job"}, workers)...)...)
+	for _, worker := range blocked {
+		if reply := worker.read(); !strings.HasSuffix(reply, "job\r\n") {
+			t.Fatalf("a worker gets %q", reply)
+		}
+	}
 }
