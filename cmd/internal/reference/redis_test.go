@@ -18,7 +18,7 @@ func redisFunctions(t *testing.T) template.FuncMap {
 	}
 	t.Cleanup(func() {
 		for _, name := range slices.Sorted(maps.Keys(undescribed)) {
-			t.Errorf("the command %s needs a row in templates/redis-commands.md.tmpl", name)
+			t.Errorf("the command %s needs a row in a section of templates/redis-commands.md.d", name)
 		}
 	})
 	return template.FuncMap{

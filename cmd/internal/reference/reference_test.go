@@ -46,7 +46,11 @@ func TestPagesAreCurrent(t *testing.T) {
 
 func generate(t *testing.T, name string, functions template.FuncMap) string {
 	source := "templates/" + name + ".tmpl"
-	page, err := template.New(filepath.Base(source)).Funcs(functions).ParseFiles(source)
+	sections, err := filepath.Glob("templates/" + name + ".d/*.tmpl")
+	if err != nil {
+		t.Fatal(err)
+	}
+	page, err := template.New(filepath.Base(source)).Funcs(functions).ParseFiles(append(sections, source)...)
 	if err != nil {
 		t.Fatal(err)
 	}

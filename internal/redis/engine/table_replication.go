@@ -1,0 +1,8 @@
+package engine
+
+func addReplication() {
+	const session = Plain | Connection | NoScript
+	add("role", 1, none, session, bySession)
+	add("wait", 3, none, session|Cluster|Sleeps|NoMulti, bySession)
+	add("sentinel", -2, none, session, bySession)
+}
