@@ -20,6 +20,8 @@ const (
 	VersionSnapshots = VersionConversions
 	// VersionMembership: orchestrators take their set and their addresses from the Raft log, not from their configuration.
 	VersionMembership = VersionConversions
+	// VersionRedis8: nodes know the commands of Redis 8 and Valkey 9, and what these store.
+	VersionRedis8 = VersionConversions
 	// MaxVersion is the highest one that this software supports.
 	MaxVersion = VersionConversions
 )

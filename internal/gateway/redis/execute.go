@@ -33,6 +33,7 @@ func newEnv(cfg *Config) engine.Env {
 func envIn(env engine.Env, t *topology.Topology, namespace string) *engine.Env {
 	ns := t.Namespace(namespace)
 	env.Namespace, env.MaxValueBytes = namespace, t.Settings.ValueBytes(ns)
+	env.Version = t.Version
 	env.Limits = engine.Limits{Bytes: max(engine.SmallBytes, 3*env.MaxValueBytes), Time: t.Settings.MaxScriptTime, ScriptTime: t.Settings.MaxScriptTime}
 	if ns != nil && ns.HasHeads() {
 		env.Rule, env.Events = ns.Partition, ns.Feed.On()

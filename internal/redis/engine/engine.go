@@ -67,6 +67,8 @@ type Range struct {
 // Env is what a program runs in.
 type Env struct {
 	Namespace string
+	// Version is that of the cluster. A command must store nothing that a node of this version would misunderstand.
+	Version topology.Version
 	// Rule is that of the namespace if it can have collections, and else zero.
 	Rule          partition.Rule
 	MaxValueBytes int
