@@ -250,7 +250,10 @@ const maxRefusalBytes = 40 << 20
 
 // conditionalBatch writes each key of a batch in a round of its own.
 func (c *Coordinator) conditionalBatch(a *admitted, startBy time.Time, r *kvv1.BatchRequest, t *topology.Topology, ns *topology.Namespace) (*kvv1.BatchResponse, error) {
-	run, changes := a.run, make([]*keyChange, len(r.GetOperations()))
+	run := a.run
+	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(r.GetOperations())), Epoch: t.Epoch}
+	var changes []*keyChange
+	var indexes []int // of their operations
 	for i, op := range r.GetOperations() {
 		of := mutation{verb: caspaxos.Put, name: "put", value: op.GetValue(), ttlMillis: op.GetTtlMs(), moment: c.momentOf(op), quorum: r.GetWriteQuorum()}
 		if op.GetDelete() {
@@ -260,12 +263,20 @@ func (c *Coordinator) conditionalBatch(a *admitted, startBy time.Time, r *kvv1.B
 		if err != nil {
 			return nil, err
 		}
-		if changes[i], err = c.newChange(run, of.withExpiry(), op.GetCondition(), op.GetAttempt(), t, ns); err != nil {
+		change, err := c.newChange(run, of.withExpiry(), op.GetCondition(), op.GetAttempt(), t, ns)
+		switch reason := reasonOf(err); {
+		case reason == kverror.ReasonRequestForgotten || reason == kverror.ReasonOutcomeUnknown: // the client renews the attempts one by one
+			resp.Results[i] = &kvv1.BatchResult{Error: kverror.AsError(err).Proto()}
+		case err != nil:
 			return nil, kverror.AsError(err).With("operation", i)
+		default:
+			change.limit(run.deadline, startBy)
+			changes, indexes = append(changes, change), append(indexes, i)
 		}
-		changes[i].limit(run.deadline, startBy)
 	}
-	resp := &kvv1.BatchResponse{Results: make([]*kvv1.BatchResult, len(changes)), Epoch: t.Epoch}
+	if len(changes) == 0 {
+		return resp, nil
+	}
 	var refusalBytes atomic.Int64
 	a.AwaitShare(changes[0].startBy)
 	atOnce := batchRounds
@@ -273,7 +284,8 @@ func (c *Coordinator) conditionalBatch(a *admitted, startBy time.Time, r *kvv1.B
 		atOnce = int(min(batchRounds, c.cfg.Window.Slice()))
 	}
 	free := make(chan struct{}, atOnce)
-	for i, change := range changes {
+	for n, change := range changes {
+		i := indexes[n]
 		name := map[bool]string{true: "delete", false: "put"}[change.Verb == caspaxos.Delete]
 		change.answer = func(d decision, err error) {
 			if err == nil {

@@ -249,6 +249,17 @@ func TestARepeatedRequestDoesNotCountAgain(t *testing.T) {
 	})
 }
 
+// The client has seen no timestamp since the switch, so its first attempt counts as forgotten.
+func TestABatchRightAfterAConversion(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --conditional")
+		results, err := c.client.Batch(t.Context(), []client.Operation{{Key: []byte("a")}, {Key: []byte("b")}})
+		if err != nil || results[0].Err != nil || results[1].Err != nil {
+			t.Errorf("%v, %v", results, err)
+		}
+	})
+}
+
 func TestAHoldOutlastsTheOrchestrators(t *testing.T) {
 	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
 		c.do("put k 1")
