@@ -234,7 +234,7 @@ func endsWatch(e *kverror.Error) bool {
 
 func (w *watch) request() *kvv1.WatchRequest {
 	r := &kvv1.WatchRequest{
-		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.Raw, Labels: true,
+		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.Raw, Labels: true, RangeTombstones: w.RangeTombstones,
 		Share: uint32(w.Share), Shares: uint32(w.Shares), InOrder: w.InOrder, NoList: w.NoList, Peek: w.Peek, Epoch: w.client.view.Load().topology.Epoch,
 	}
 	switch {

@@ -93,7 +93,7 @@ func (c creation) scan(ns, before *Namespace, read Source) (changes *capture, er
 	ctx, cancel := context.WithCancelCause(c.ctx)
 	defer cancel(nil)
 	if ns.Feed != nil {
-		if changes, err = c.capture(c.ctx, ns.Feed, cancel); err != nil {
+		if changes, err = c.capture(c.ctx, ns.Feed, ns.Kind, cancel); err != nil {
 			return nil, err
 		}
 	}
@@ -119,7 +119,7 @@ func (c creation) scan(ns, before *Namespace, read Source) (changes *capture, er
 func (c *creation) makeMoment(ns *Namespace, changes *capture) (err error) {
 	defer changes.close()
 	if ns.Moment, err = changes.end(c.ctx); err == nil {
-		ns.Parts, err = c.amend(ns.Parts, changes.changes.sorted())
+		ns.Parts, err = c.amend(ns.Parts, changes.changes)
 	}
 	return err
 }

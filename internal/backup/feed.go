@@ -150,7 +150,7 @@ var errNoWatermark = fmt.Errorf("no node has sent a watermark of the feed for %s
 func (f clusterFeed) Now(ctx context.Context) (hlc.Timestamp, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, maxStall, errNoWatermark)
 	defer cancel()
-	for c, err := range f.cluster.Client.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(f.namespace.Name), client.NoList()) {
+	for c, err := range f.cluster.Client.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(f.namespace.Name), client.NoList(), clientopt.RangeTombstones()) {
 		if err != nil && errors.Is(context.Cause(ctx), errNoWatermark) {
 			return 0, errNoWatermark
 		}
@@ -173,7 +173,7 @@ func (f clusterFeed) Changes(ctx context.Context, from Mark) iter.Seq2[client.Ch
 		}
 		wall := time.UnixMilli(t.Settings.TimeAhead.Wall(from.Time.Millis()))
 		for c, err := range f.cluster.Client.Watch(ctx, client.Range{},
-			client.Namespace(f.namespace.Name), client.From(from.Token), client.FromTime(wall), client.InOrder(), client.NoList(), clientopt.Raw()) {
+			client.Namespace(f.namespace.Name), client.From(from.Token), client.FromTime(wall), client.InOrder(), client.NoList(), clientopt.Raw(), clientopt.RangeTombstones()) {
 			if err != nil {
 				err = f.explain(ctx, err)
 			}

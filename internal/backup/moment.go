@@ -99,12 +99,12 @@ type capture struct {
 }
 
 // capture returns when the scan may begin. failed is called if the scan is in vain.
-func (r *Repository) capture(ctx context.Context, f Feed, failed func(error)) (*capture, error) {
+func (r *Repository) capture(ctx context.Context, f Feed, of Kind, failed func(error)) (*capture, error) {
 	_, from, err := begin(ctx, f)
 	if err != nil {
 		return nil, noMoment(err)
 	}
-	c := &capture{feed: f, done: make(chan struct{}), changes: r.newSorter()}
+	c := &capture{feed: f, done: make(chan struct{}), changes: r.newSorter(of)}
 	ctx, c.cancel = context.WithCancel(ctx)
 	go func() {
 		defer close(c.done)
@@ -153,10 +153,11 @@ func (c *capture) end(ctx context.Context) (*Moment, error) {
 
 // amend returns the parts of a scan with a further layer where changes differ from what the scan found. A part with more changes than
 // a new part has records is divided.
-func (c *creation) amend(parts []Part, next cursor) (out []Part, _ error) {
+func (c *creation) amend(parts []Part, changes *sorter) (out []Part, _ error) {
 	if mutant.On("backup-is-a-scan") {
 		return parts, nil
 	}
+	next := changes.sorted()
 	head, err := next()
 	for i, p := range parts {
 		var end []byte
@@ -164,6 +165,9 @@ func (c *creation) amend(parts []Part, next cursor) (out []Part, _ error) {
 			end = parts[i+1].From
 		}
 		within := func() bool { return err == nil && head != nil && (end == nil || bytes.Compare(head.key, end) < 0) }
+		if err == nil && changes.clearings.Any() {
+			p, err = c.clearPart(p, end, changes)
+		}
 		if !within() {
 			out = append(out, p)
 		}
@@ -184,6 +188,24 @@ func (c *creation) amend(parts []Part, next cursor) (out []Part, _ error) {
 		}
 	}
 	return out, err
+}
+
+// clearPart returns a part without the records that range tombstones have deleted.
+func (c *creation) clearPart(p Part, end []byte, changes *sorter) (Part, error) {
+	known, err := c.entries(c.ctx, p.Layers, p.From, end, false)
+	if err != nil {
+		return p, err
+	}
+	var deletions []change
+	for _, e := range known {
+		if changes.clears(e.key, e.version) {
+			deletions = append(deletions, change{entry: entry{key: e.key, deleted: true, version: e.version}})
+		}
+	}
+	if len(deletions) == 0 {
+		return p, nil
+	}
+	return c.amendPart(p.Layers, p.From, end, deletions)
 }
 
 // amendPart returns the part that some layers and changes make between two keys.

@@ -224,10 +224,11 @@ func (r *Repository) RecordsAt(ctx context.Context, p *Point, prefix []byte) ite
 // RecordsAtFrom is RecordsAt without the records before a key at which a part begins.
 func (r *Repository) RecordsAtFrom(ctx context.Context, p *Point, prefix, start []byte) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		changes := r.newSorter()
+		changes := r.newSorter(p.Namespace.Kind)
 		defer changes.close()
 		_, err := r.changesUpTo(ctx, p, func(c change) error {
-			if !bytes.HasPrefix(c.key, prefix) || bytes.Compare(c.key, start) < 0 {
+			isWanted := bytes.HasPrefix(c.key, prefix) && bytes.Compare(c.key, start) >= 0
+			if !isWanted && !changes.isClearing(c) {
 				return nil
 			}
 			return cmp.Or(ctx.Err(), changes.add(c))
@@ -253,7 +254,11 @@ func (r *Repository) RecordsAtFrom(ctx context.Context, p *Point, prefix, start 
 			if err = cmp.Or(err, failed); !pass(rec.Key) {
 				return
 			}
-			if part = rec.step; head != nil && bytes.Equal(head.key, rec.Key) {
+			part = rec.step
+			if changes.clears(rec.Key, rec.Version) {
+				continue
+			}
+			if head != nil && bytes.Equal(head.key, rec.Key) {
 				if head.replaces(&entry{version: rec.Version}) {
 					continue // the change is yielded before the next record
 				}

@@ -14,12 +14,12 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/redis"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
-	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
 // gateways serve clients that do not speak gRPC. They share a client of the cluster, since that finds out what became of
@@ -97,6 +97,7 @@ func (n *Node) startGateways() {
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 			MemoryBytes: n.cfg.MemoryBytes, Lookups: &g.lookups, Roster: g.roster, SharesReads: n.coordinator.SharesReads, SlowLog: n.slowLog, Quota: n.quota,
 			Crossings: &g.crossings, AwaitThrottle: n.coordinator.Admission.AwaitThrottle, Reader: &g.reader,
+			DeleteScanned: n.coordinator.DeleteScanned, LatestMillis: func() int64 { return max(n.clock.Now()+2*replica.MaxOffset, n.clock.Last().Millis()) },
 			Slow: n.peers.Slow, HealthChanged: n.healthChanged,
 			Get: kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
 		}).Serve, g.redisListener)
@@ -136,37 +137,4 @@ func (n *Node) connectGateways(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// cursorTimeout is how long the other nodes may take to say whose cursor it is.
-const cursorTimeout = time.Second
-
-// lookupCursor asks all other nodes for the key of a cursor, because a load balancer sends each command of a scan to another
-// node. It returns nil if none of them has given the cursor.
-func (n *Node) lookupCursor(ctx context.Context, cursor uint64) []byte {
-	ctx, cancel := context.WithTimeout(ctx, cursorTimeout)
-	defer cancel()
-	deadline, _ := ctx.Deadline()
-	t := n.fence.Topology()
-	keys := make(chan []byte, len(t.Nodes))
-	asked := 0
-	for i := range t.Nodes {
-		if id := t.Nodes[i].Incarnation; id != n.id.Incarnation && n.peers.Alive(id) {
-			call := &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Cursor{Cursor: &replicav1.Cursor{Cursor: cursor}}}
-			if n.peers.Go(id, call, deadline, func(r *replicav1.Reply, _ error) { keys <- r.GetCursor().GetKey() }) == nil {
-				asked++
-			}
-		}
-	}
-	for range asked {
-		select {
-		case key := <-keys:
-			if len(key) > 0 {
-				return key
-			}
-		case <-ctx.Done():
-			return nil
-		}
-	}
-	return nil
 }

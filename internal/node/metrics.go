@@ -79,6 +79,7 @@ func (n *Node) registerMetrics() {
 	} {
 		n.counter("storage", "reads_total", "Reads of one record, by where the record was found: in the record cache, or in the store.", prometheus.Labels{"source": source}, func() float64 { return float64(count()) })
 	}
+	n.counter("storage", "scanned_records_total", "Records that scans have read, including deleted ones.", nil, func() float64 { return float64(n.store.Scanned()) })
 	n.gauge("storage", "read_amplification", "Read amplification: the number of levels that a read may have to search.", func() float64 { return float64(n.store.Metrics().ReadAmp()) })
 	n.gauge("storage", "compaction_debt_bytes", "Estimated bytes that compactions still have to rewrite.", func() float64 { return float64(n.store.Metrics().Compact.EstimatedDebt) })
 }

@@ -310,7 +310,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		CatchUp: func(ctx context.Context, epoch uint64, address string) error {
 			return n.topologies.Refresh(ctx, epoch, address)
 		},
-		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.gateways.cursors.Find, Applied: n.topologies.Applied,
+		Refuse: n.refuse, Load: n.load, Open: n.assignments.Open, Address: cfg.Advertise, Pool: n.pool, Cursor: n.serveCursor, Applied: n.topologies.Applied,
 		Images: n.images, Window: n.window, PartitionFull: n.partitions.Full, Stalled: stalled, MaxStalledBytes: cfg.maxStalledBytes(),
 		Relay: func(call *replicav1.Call, done func(*replicav1.RelayResult)) { n.coordinator.Relay(call, done) },
 		Propose: func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult)) {
@@ -345,7 +345,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Refuse:  n.refuseClients, Stalled: stalled, Metrics: n.registry, Evict: n.leases.Evict, Pool: n.pool,
 		MemoryBytes: cfg.MemoryBytes, Cores: n.process.Limits.Load().Cores,
 		Reads:  func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
-		Stored: n.store.Get, PartitionFull: n.partitions.Full,
+		Stored: n.store.Get, Sample: n.store.Census.Sample, PartitionFull: n.partitions.Full,
 		Observer: &n.gateways.crossings, Snapshots: n.snapshots, Budget: n.transport.Budget, Pacer: &n.pacer,
 		Window: n.window, Usage: n.usage, SlowLog: n.slowLog, Size: func(namespace uint32) uint64 { return n.quota.Size(namespace) },
 		Interpret: func(ctx context.Context, namespace string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
@@ -355,7 +355,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 			return n.interpreter.Run(ctx, namespace, program, tx)
 		},
 	})
-	n.gateways.cursors.Ask = n.lookupCursor
+	n.gateways.cursors.Ask, n.gateways.cursors.Share = n.lookupCursor, n.shareCursor
 	n.interpreter = redis.NewInterpreter(redis.Config{
 		Topology: n.fence.Topology, Run: n.coordinator.Run, Get: kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
 		Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors, Lookups: &n.gateways.lookups, Crossings: &n.gateways.crossings,
@@ -558,6 +558,7 @@ func (n *Node) startWorkers(run context.Context) {
 	voter(n.repairer.Run)
 	n.workers.Go(func() { n.partitions.Run(run) })
 	n.workers.Go(func() { n.sweeper.Run(run) })
+	n.workers.Go(func() { n.keepCensuses(run) })
 	n.workers.Go(func() { n.scrubber.Run(run) })
 	n.workers.Go(func() { n.scrubber.Repair(run) })
 	voter(func(ctx context.Context) error { n.quota.Run(ctx); return nil })

@@ -42,7 +42,7 @@ type Watch struct {
 	Token                                 []byte
 	From, Until                           time.Time
 	FromStart, InOrder, NoList, Raw, Peek bool
-	Streams, UntilNow                     bool
+	Streams, UntilNow, RangeTombstones    bool
 	// OrdersSnapshots sets InOrder at the end of each list, to whether that was a snapshot.
 	OrdersSnapshots             bool
 	Share, Shares, MaxDelivered int
@@ -91,6 +91,10 @@ func MaxDelivered(keys int) func(*Call) { return func(c *Call) { c.Watch.MaxDeli
 // StreamTransactions makes an ordered watch hold back at most a few MiB of a transaction, and deliver a larger one as it arrives. If
 // the stream breaks before the next watermark, the watch fails, and its user has to begin again at the last watermark.
 func StreamTransactions() func(*Call) { return func(c *Call) { c.Watch.Streams = true } }
+
+// RangeTombstones makes a watch deliver the range tombstones of a partition as a change of their key, whatever its range is. Without it,
+// the watch needs a list after them.
+func RangeTombstones() func(*Call) { return func(c *Call) { c.Watch.RangeTombstones = true } }
 
 // Peek is for a watch with client.Until, after the writers have stopped. The watch then ends at once instead of waiting for the logs to close, without a watermark.
 // It delivers each key that has had an acknowledged write, and perhaps others, as Stored and WithoutValue, in any order.

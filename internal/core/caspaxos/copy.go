@@ -2,6 +2,7 @@ package caspaxos
 
 import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
@@ -32,11 +33,35 @@ func (s *State) copy(part *Change) bool {
 	if order := s.rec.Written().Compare(part.Version); order > 0 || order == 0 && mutant.On("copy-skips-expiries") {
 		return false
 	}
+	s.set(part)
+	return true
+}
+
+// set gives the key the value and the version of a part of a Copy.
+func (s *State) set(part *Change) {
 	ledger := *s.rec.Ledger
 	ledger.Written = part.Version
 	if s.rec = (record.Record{Kind: record.Tombstone, Ledger: &ledger}); part.Verb == Put {
 		s.rec.Kind, s.rec.Payload, s.rec.ExpiresAt = record.Value, part.Value, part.ExpiresAt
 	}
 	s.live = s.rec.IsLive(s.at)
-	return true
+}
+
+// Value returns the value of the key, or nil.
+func (s *State) Value() []byte { return s.present().Payload }
+
+// Replace gives the key a value that never expires, or deletes it if that is nil. Neither a lock nor a later version prevents that. The
+// key then has at least a version, and its log shows the write at a time.
+func (s *State) Replace(value []byte, version record.Version, at hlc.Timestamp) {
+	part := Change{Verb: Put, Value: value, Version: version}
+	if value == nil {
+		part.Verb = Delete
+	}
+	if s.rec.Written().Compare(version) > 0 {
+		part.Version = s.rec.Written()
+	}
+	before := changelog.WriteOf(s.rec)
+	s.lock = nil
+	s.set(&part)
+	s.wrote(before, at)
 }

@@ -66,6 +66,10 @@ func (c *Cache) set(key string, encoded []byte) {
 // Keep brings the cache up to date with a round that has succeeded.
 func (r *Round) Keep() {
 	c := r.Cache
+	if r.Cleared && !mutant.On("cache-outlives-clearing") {
+		*c = Cache{}
+		return
+	}
 	for key, row := range r.rows {
 		switch rec := row.found.Record; {
 		case !cacheable(row.carried.Key):

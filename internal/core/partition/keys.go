@@ -15,13 +15,15 @@ import (
 //	reserved 'l' partition key                     the Lock of a large program
 //	reserved 'r' time(8) partition key             a page of the ledger
 //	reserved 's' log(8) number(4) partition key    a segment of a Log
+//	reserved 't' partition key                     the RangeTombstones
 const (
-	reserved      = "\xff\xff\xff\xff\xff\xff\xff\xff"
-	pagePrefix    = reserved + "c"
-	headPrefix    = reserved + "h"
-	lockPrefix    = reserved + "l"
-	ledgerPrefix  = reserved + "r"
-	segmentPrefix = reserved + "s"
+	reserved         = "\xff\xff\xff\xff\xff\xff\xff\xff"
+	pagePrefix       = reserved + "c"
+	headPrefix       = reserved + "h"
+	lockPrefix       = reserved + "l"
+	ledgerPrefix     = reserved + "r"
+	segmentPrefix    = reserved + "s"
+	tombstonesPrefix = reserved + "t"
 )
 
 // HeadKey returns the key of a partition's head.
@@ -35,6 +37,12 @@ func LockKey(head []byte) []byte { return append([]byte(lockPrefix), OfHead(head
 
 // IsLock reports whether a key of a namespace with heads is that of a Lock.
 func IsLock(key []byte) bool { return bytes.HasPrefix(key, []byte(lockPrefix)) }
+
+// TombstonesKey returns the key of the RangeTombstones of the partition with a head.
+func TombstonesKey(head []byte) []byte { return append([]byte(tombstonesPrefix), OfHead(head)...) }
+
+// IsTombstonesKey reports whether a key of a namespace with heads is that of RangeTombstones.
+func IsTombstonesKey(key []byte) bool { return bytes.HasPrefix(key, []byte(tombstonesPrefix)) }
 
 // SegmentKey returns the key of a segment of a Log.
 func SegmentKey(head []byte, log uint64, number int) []byte {

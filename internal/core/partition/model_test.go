@@ -9,7 +9,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
-// TestModel explores the rules of DESIGN.md with three replicas and two rows, in every order of events. Each reply is a step. Accepts and
+// TestModel explores the rules of DESIGN.md and CLEARING.md with three replicas and two rows, in every order of events. Each reply is a step. Accepts and
 // flushes reach each replica late, twice or never, and a request may begin again at any time. Decided histories must extend each other,
 // each request must have read what those before it wrote, and a read must return a state that was the decided one while it ran.
 func TestModel(t *testing.T) {
@@ -32,6 +32,7 @@ func TestModelNeedsEveryRule(t *testing.T) {
 		"4 certificate": "collect", "4 risen": "collect", "5 carry": "retry", "6 decided": "scan", "6 promise": "revive", "6 epoch": "replace",
 		"7 open": "collect", "8 rewrite": "scan", "9 held": "scan", "10 ledger": "retry", "11 fill": "replace", "4 base": "orphan",
 		"17 recover": "along", "17 read": "along",
+		"clearing 2": "clear a head", "clearing 3 head": "clear", "clearing 3 stored": "clear and prune", "clearing 4": "clear",
 	} {
 		t.Run(rule, func(t *testing.T) {
 			if !scenarios[name].quick {
@@ -49,6 +50,8 @@ func TestModelNeedsEveryRule(t *testing.T) {
 const (
 	x, y    = 1, 2
 	deleted = '-'
+	// In a scenario that clears, y has the range tombstones of x. Its value is then cleared plus their time.
+	cleared = 'A'
 )
 
 type values [2]byte
@@ -68,7 +71,7 @@ type scenario struct {
 	rounds   byte
 	fault    string
 	// along lets a head leave out the rows that are flushed with it.
-	along, quick bool
+	along, clears, quick bool
 }
 
 var (
@@ -77,21 +80,27 @@ var (
 	copyX      = modelRequest{calls: []byte{x}, writes: values{0, 'b'}}
 	prune      = modelRequest{calls: []byte{0}, round: true}
 	readX      = modelRequest{calls: []byte{x}}
+	setX       = modelRequest{calls: []byte{0}, writes: values{'a', 0}}
+	clearX     = modelRequest{calls: []byte{0}, writes: values{deleted, cleared}}
 	readInTurn = modelRequest{calls: []byte{x, y}}
 
 	scenarios = map[string]scenario{
-		"retry":   {requests: []modelRequest{setBoth, copyX}, rounds: 3},
-		"skew":    {requests: []modelRequest{{calls: []byte{x, y}, writes: values{'a', 0}}, {calls: []byte{0, y, x}, writes: values{0, 'b'}}}, rounds: 2, fault: "repair"},
-		"scan":    {requests: []modelRequest{setBoth, copyX, {calls: []byte{x | y}}}, rounds: 2},
-		"pruned":  {requests: []modelRequest{setBoth, prune, readInTurn}, rounds: 2},
-		"repair":  {requests: []modelRequest{setBoth, readInTurn}, rounds: 1, fault: "repair", quick: true},
-		"queued":  {requests: []modelRequest{setBoth, {calls: []byte{x, y}, round: true}}, rounds: 2, quick: true},
-		"replace": {requests: []modelRequest{setBoth, prune, readX}, rounds: 2, fault: "replace"},
-		"collect": {requests: []modelRequest{deleteBoth, prune, readInTurn}, rounds: 2, fault: "collect"},
-		"orphan":  {requests: []modelRequest{setBoth, {calls: []byte{0}, round: true, chained: true}, readInTurn}, rounds: 3},
-		"chained": {requests: []modelRequest{setBoth, {calls: []byte{0, x}, writes: values{0, 'b'}, chained: true}, {calls: []byte{x | y}}}, rounds: 3},
-		"along":   {requests: []modelRequest{setBoth, {calls: []byte{0}, writes: values{0, 'b'}}, readX}, rounds: 3, along: true},
-		"revive":  {requests: []modelRequest{{calls: []byte{0}, writes: values{'a', 0}}, {calls: []byte{0}, writes: values{deleted, 0}}}, rounds: 3, fault: "collect"},
+		"retry":           {requests: []modelRequest{setBoth, copyX}, rounds: 3},
+		"skew":            {requests: []modelRequest{{calls: []byte{x, y}, writes: values{'a', 0}}, {calls: []byte{0, y, x}, writes: values{0, 'b'}}}, rounds: 2, fault: "repair"},
+		"scan":            {requests: []modelRequest{setBoth, copyX, {calls: []byte{x | y}}}, rounds: 2},
+		"pruned":          {requests: []modelRequest{setBoth, prune, readInTurn}, rounds: 2},
+		"repair":          {requests: []modelRequest{setBoth, readInTurn}, rounds: 1, fault: "repair", quick: true},
+		"queued":          {requests: []modelRequest{setBoth, {calls: []byte{x, y}, round: true}}, rounds: 2, quick: true},
+		"replace":         {requests: []modelRequest{setBoth, prune, readX}, rounds: 2, fault: "replace"},
+		"collect":         {requests: []modelRequest{deleteBoth, prune, readInTurn}, rounds: 2, fault: "collect"},
+		"orphan":          {requests: []modelRequest{setBoth, {calls: []byte{0}, round: true, chained: true}, readInTurn}, rounds: 3},
+		"chained":         {requests: []modelRequest{setBoth, {calls: []byte{0, x}, writes: values{0, 'b'}, chained: true}, {calls: []byte{x | y}}}, rounds: 3},
+		"along":           {requests: []modelRequest{setBoth, {calls: []byte{0}, writes: values{0, 'b'}}, readX}, rounds: 3, along: true},
+		"clear":           {requests: []modelRequest{clearX, readX, readX}, rounds: 1, clears: true, fault: "repair", quick: true},
+		"clear a head":    {requests: []modelRequest{setX, clearX, readX}, rounds: 2, clears: true},
+		"clear and prune": {requests: []modelRequest{clearX, prune, readX}, rounds: 2, clears: true, fault: "repair"},
+		"clear again":     {requests: []modelRequest{clearX, {calls: []byte{x}, writes: values{'b', 0}}, readX}, rounds: 2, clears: true},
+		"revive":          {requests: []modelRequest{{calls: []byte{0}, writes: values{'a', 0}}, {calls: []byte{0}, writes: values{deleted, 0}}}, rounds: 3, fault: "collect"},
 	}
 )
 
@@ -99,6 +108,22 @@ var (
 type modelRow struct{ version, value byte }
 
 type modelRows [2]modelRow
+
+// clearedAt returns the time of the range tombstones among some rows, or 0.
+func (rows modelRows) clearedAt() byte {
+	if value := rows[1].value; cleared <= value && value < 'a' {
+		return value - cleared
+	}
+	return 0
+}
+
+// without returns the rows without what the range tombstones among others delete.
+func (rows modelRows) without(others modelRows) modelRows {
+	if rows[0].version < others.clearedAt() {
+		rows[0] = modelRow{}
+	}
+	return rows
+}
 
 // modelReplica also has what others have heard from it, as bits by ballot or by request. So states that differ only in the names of
 // replicas count once.
@@ -214,6 +239,9 @@ func (s scenario) explore(without string) (states int, wrong string) {
 }
 
 func (m *model) add(w world) {
+	for i := range w.replicas { // a replica acts as if the cleared rows were gone
+		w.replicas[i].rows = w.replicas[i].rows.without(w.replicas[i].rows)
+	}
 	slices.SortFunc(w.replicas[:], modelReplica.compare)
 	if _, seen := m.seen[w]; !seen {
 		m.seen[w], m.next = struct{}{}, append(m.next, w)
@@ -252,8 +280,10 @@ func (m *model) checkState(w world) {
 	}
 	for i, a := range w.replicas {
 		b := w.replicas[(i+1)%3]
+		stored := modelRows{newer(a.rows[0], b.rows[0]), newer(a.rows[1], b.rows[1])}
+		stored = stored.without(stored).without(head.rows)
 		for k, want := range m.after(w.decided, w.decided.n) {
-			if a.filling+b.filling == 0 && head.rows[k].version == 0 && max(newer(a.rows[k], b.rows[k]).value, deleted) != want {
+			if a.filling+b.filling == 0 && head.rows[k].version == 0 && want != cleared && max(stored[k].value, deleted) != want {
 				m.wrong = "a majority has the wrong row"
 			}
 		}
@@ -295,6 +325,9 @@ func (m *model) reply(w world, a byte, i int) {
 	before, wanted := act.rows, m.requests[a].calls[act.call]
 	var got modelRows
 	for k, row := range r.rows {
+		if m.clears && k == 1 && wanted != 0 { // each reply names the range tombstones of its replica
+			got[k], act.rows[k] = row, newer(act.rows[k], row)
+		}
 		if wanted>>k&1 == 0 {
 			continue
 		}
@@ -330,7 +363,7 @@ func (m *model) reply(w world, a byte, i int) {
 		return
 	}
 	for k := range act.rows {
-		if wanted>>k&1 != 0 {
+		if wanted>>k&1 != 0 || m.clears {
 			act.rows[k] = modelRow{}
 		}
 	}
@@ -354,7 +387,11 @@ func (m *model) hasRead(w world, a byte) {
 	if act.ballot != 0 {
 		bound, rule = act.ballot-1, "4 above the ballot"
 	}
-	if max(act.rows[0].version, act.rows[1].version) > bound && m.has(rule) || act.certificate > bound && m.has("4 certificate") {
+	latest := max(act.rows[0].version, act.rows[1].version)
+	if m.clears {
+		latest = max(act.rows[0].version, act.rows.clearedAt())
+	}
+	if latest > bound && m.has(rule) || act.certificate > bound && m.has("4 certificate") {
 		return // to begin again is the same as to begin later
 	}
 	if w.actors[a].call++; int(act.call)+1 < len(request.calls) {
@@ -362,7 +399,13 @@ func (m *model) hasRead(w world, a byte) {
 		return
 	}
 	var read values
-	unsure := false
+	unsure := m.clears && !act.held && head.rows[1].version == act.found && head.rows.clearedAt() != 0 && m.has("clearing 4")
+	if m.has("clearing 3 stored") {
+		act.rows = act.rows.without(act.rows)
+	}
+	if m.has("clearing 3 head") {
+		act.rows = act.rows.without(head.rows)
+	}
 	for k, row := range act.rows {
 		if slices.ContainsFunc(request.calls, func(call byte) bool { return call>>k&1 != 0 }) {
 			if head.rows[k].version != 0 && m.has("2 overlay") {
@@ -404,6 +447,12 @@ func (m *model) propose(w world, a byte, head modelHead) {
 	if writes != (values{}) {
 		head.history.requests[head.history.n], head.misread = a, head.misread || repeated
 		head.history.n++
+	}
+	if writes[1] == cleared {
+		writes[1] += act.ballot
+		if head.rows[0].version == 0 || !m.has("clearing 2") {
+			writes[0] = 0
+		}
 	}
 	for k := range head.rows {
 		if row := &head.rows[k]; writes[k] != 0 {

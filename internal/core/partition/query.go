@@ -19,6 +19,10 @@ type Query struct {
 	Limit, LimitBytes int
 	// KeysOnly lets replicas leave the values out.
 	KeysOnly bool
+	// IsStep lets ScanKeys end after one page.
+	IsStep bool
+	// Census asks for the tallies of all keys except Keys, instead of rows.
+	Census bool
 }
 
 // KeysQuery returns the query for some keys, in any order.
@@ -33,7 +37,7 @@ func (q *Query) Proto() *replicav1.RowQuery {
 	if q == nil {
 		return nil
 	}
-	return &replicav1.RowQuery{Keys: q.Keys, Start: q.Start, End: q.End, Reverse: q.Reverse, Limit: uint32(q.Limit), LimitBytes: uint32(q.LimitBytes), KeysOnly: q.KeysOnly}
+	return &replicav1.RowQuery{Keys: q.Keys, Start: q.Start, End: q.End, Reverse: q.Reverse, Limit: uint32(q.Limit), LimitBytes: uint32(q.LimitBytes), KeysOnly: q.KeysOnly, Census: q.Census}
 }
 
 // QueryFromProto is the inverse of Query.Proto.
@@ -41,7 +45,7 @@ func QueryFromProto(pb *replicav1.RowQuery) *Query {
 	if pb == nil {
 		return nil
 	}
-	return &Query{Keys: pb.Keys, Start: pb.Start, End: pb.End, Reverse: pb.Reverse, Limit: int(pb.Limit), LimitBytes: int(pb.LimitBytes), KeysOnly: pb.KeysOnly}
+	return &Query{Keys: pb.Keys, Start: pb.Start, End: pb.End, Reverse: pb.Reverse, Limit: int(pb.Limit), LimitBytes: int(pb.LimitBytes), KeysOnly: pb.KeysOnly, Census: pb.Census}
 }
 
 // Page is the result of a query.
@@ -84,6 +88,9 @@ func (q *Query) Join(a, b Page) Page {
 
 // Overlay returns a page of stored rows with those of a head over them (rule 2).
 func (q *Query) Overlay(stored Page, head Rows) Page {
+	if tombstones := head.RangeTombstones(); tombstones != nil && !mutant.On("carried-tombstones-ignored") {
+		stored.Rows = tombstones.Filter(slices.Clone(stored.Rows))
+	}
 	if !mutant.On("head-not-overlaid") {
 		stored.Rows = merge(stored.Rows, q.Select(head, stored.Last), always)
 	}

@@ -48,11 +48,15 @@ type Round struct {
 	Commit *Commit
 	// LacksValues is set if Stored and Speculate may leave values out, because all changes replace whole rows.
 	LacksValues bool
+	// Cleared is set by Propose if a change has cleared some ranges.
+	Cleared bool
 
 	ballot  record.Version
 	carried Rows
-	head    *caspaxos.State
-	rows    map[string]*roundRow
+	// tombstones are those that the head carries. Stored rows may lack them.
+	tombstones RangeTombstones
+	head       *caspaxos.State
+	rows       map[string]*roundRow
 	// touched are the rows of the current change, and sizeBytes is about the size of the new head and the replies.
 	touched   []*roundRow
 	sizeBytes int
@@ -100,6 +104,9 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	if r.ballot, r.rows = versions[len(versions)-1], make(map[string]*roundRow, len(changes)); !r.FlushesAlong {
 		r.sizeBytes = r.carried.BytesAfter(r.Flushed)
 	}
+	if !mutant.On("carried-tombstones-ignored") {
+		r.tombstones = r.carried.RangeTombstones()
+	}
 	r.Index.continueAt(r.Found.Forgotten)
 	r.Found.Earlier = r.earlier
 	r.head = r.Found.State(r.ballot.Time.Millis())
@@ -110,7 +117,7 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	}
 	p.Outcomes, p.Locker = make([]caspaxos.Outcome, len(changes)), -1
 	for i := 0; i < len(changes) && r.err == nil; i++ {
-		if locked || p.Locker >= 0 || r.head.Postpones(i, r.sizeBytes) {
+		if locked || p.Locker >= 0 || r.Cleared || r.head.Postpones(i, r.sizeBytes) {
 			p.Outcomes[i].Verdict = caspaxos.Postponed
 		} else if p.Outcomes[i] = r.execute(&changes[i], versions[i]); p.Outcomes[i].Verdict == caspaxos.NeedsLock {
 			r.lock(&changes[i], versions[i])
@@ -163,7 +170,13 @@ func (r *Round) carryLeftOut() error {
 }
 
 func (r *Round) execute(c *caspaxos.Change, version record.Version) caspaxos.Outcome {
-	o := r.head.Execute(c, version, r.state, MaxReplyBytes)
+	var o caspaxos.Outcome
+	if IsClearingCopy(c) {
+		o = r.copyClearing(c, version)
+	} else {
+		o = r.head.Execute(c, version, r.state, MaxReplyBytes)
+	}
+	r.noteClearing(c, version)
 	for _, row := range r.touched {
 		if row.Changed() {
 			size := len(row.carried.Key) + record.MaxHeaderLen + row.SizeBytes()
@@ -210,6 +223,9 @@ func (r *Round) read(key []byte, from Source) (rec record.Record, forgotten hlc.
 		rec, r.err = Row{Key: key, Record: encoded}.Decode()
 	default:
 		rec, forgotten, r.err = from(key)
+		if rec.Version.Time < r.tombstones.At(key) {
+			rec = record.Record{}
+		}
 	}
 	return rec, forgotten, carried
 }

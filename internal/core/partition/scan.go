@@ -27,12 +27,13 @@ func (r *Round) Added() iter.Seq[string] { return maps.Keys(r.rows) }
 func (r *Round) Carried() Rows { return r.carried }
 
 // ScanKeys yields the keys of a range that may have a value, in order, until yield returns false. Unless sure is set, the caller has to
-// read the key: it has changed, is locked, or expires. stored reads a page of stored rows.
-func ScanKeys(q Query, stored func(*Query) (Page, error), head Rows, changed Changed, yield func(key []byte, sure bool) bool) error {
+// read the key: it has changed, is locked, or expires. stored reads a page of stored rows. stoppedAt is the last key that a step has
+// covered if it ends early, and else nil.
+func ScanKeys(q Query, stored func(*Query) (Page, error), head Rows, changed Changed, yield func(key []byte, sure bool) bool) (stoppedAt []byte, _ error) {
 	for q.KeysOnly = true; bytes.Compare(q.Start, q.End) < 0; {
 		page, err := stored(&q)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		var added Rows
 		for key := range changed.Added() {
@@ -46,20 +47,23 @@ func ScanKeys(q Query, stored func(*Query) (Page, error), head Rows, changed Cha
 			if row.Record != nil && !changed.Changes(row.Key) {
 				rec, err := row.Decode()
 				if err != nil {
-					return err
+					return nil, err
 				} else if rec.Kind != record.Value && !rec.Locked() {
 					continue
 				}
 				sure = rec.ExpiresAt == 0 && !rec.Locked()
 			}
 			if !yield(row.Key, sure) {
-				return nil
+				return nil, nil
 			}
 		}
 		if len(page.Last) == 0 {
 			break
 		}
+		if q.IsStep {
+			return page.Last, nil
+		}
 		q.Start = append(slices.Clip(page.Last), 0)
 	}
-	return nil
+	return nil, nil
 }

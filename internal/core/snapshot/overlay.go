@@ -30,7 +30,8 @@ type Images interface {
 }
 
 // Overlay returns the records that all members put over their images, in the order of their keys. With them, the greatest record of any
-// quorum of replicas is that of the snapshot, and so is the record of a copy.
+// quorum of replicas is that of the snapshot, and so is the record of a copy. The last one may have range tombstones, which
+// members apply to their stored rows.
 func Overlay(images Images, rule partition.Rule, quorum int, pending [][]byte) (partition.Rows, error) {
 	r := &resolver{images: images, rule: rule, quorum: quorum, keys: map[string]*keyState{}}
 	var registers, rows [][]byte
@@ -48,6 +49,9 @@ func Overlay(images Images, rule partition.Rule, quorum int, pending [][]byte) (
 	if err != nil {
 		return nil, err
 	}
+	if rule == partition.None && !mutant.On("snapshot-without-tombstones") { // an image that lacks them has the rows that they delete
+		rows = append(rows, tombstonesKey)
+	}
 	if err := r.readStored(append(rows, leftOut...), true); err != nil {
 		return nil, err
 	}
@@ -56,6 +60,8 @@ func Overlay(images Images, rule partition.Rule, quorum int, pending [][]byte) (
 	}
 	return r.resolveLocks()
 }
+
+var tombstonesKey = partition.TombstonesKey(partition.HeadKey(nil))
 
 type resolver struct {
 	images Images
@@ -180,7 +186,12 @@ func (r *resolver) resolveLocks() (overlay partition.Rows, _ error) {
 		}
 		overlay = append(overlay, partition.Row{Key: []byte(key), Record: record.Encode(rec)})
 	}
-	return overlay, nil
+	cleared := r.keys[string(tombstonesKey)]
+	if r.rule != partition.None || cleared == nil || cleared.Record.Kind != record.Value {
+		return overlay, nil
+	}
+	overlay = partition.DecodeRangeTombstones(cleared.Record.Payload).Filter(overlay)
+	return append(overlay, partition.Row{Key: tombstonesKey, Record: record.Encode(cleared.Record)}), nil
 }
 
 // keysOfLocks returns the keys that the known locks name.

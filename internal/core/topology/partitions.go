@@ -20,6 +20,9 @@ func (t *Topology) WeighsPartitions() bool {
 // HasHeads reports whether keys of the namespace can share their Paxos rounds: see package partition.
 func (ns *Namespace) HasHeads() bool { return ns.Conditional && ns.Partition.Groups() }
 
+// IsOnePartition reports whether all keys are rows of one head, as in the kind redis.
+func (ns *Namespace) IsOnePartition() bool { return ns.Conditional && ns.Partition == partition.None }
+
 // IsRow reports whether a key is written by the rounds of a partition's head, and has none of its own.
 func (ns *Namespace) IsRow(key []byte) bool { return ns.HasHeads() && !ns.Partition.IsHead(key) }
 

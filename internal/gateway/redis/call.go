@@ -41,7 +41,7 @@ func sessionCommands() map[string]func(*call) any {
 		"auth": auth, "hello": hello, "quit": quit, "reset": reset, "select": selectNamespace,
 		"multi": multi, "exec": exec, "discard": discard, "watch": watchKeys, "unwatch": unwatch,
 		"subscribe": subscribe, "psubscribe": subscribe, "ssubscribe": subscribe, "sunsubscribe": unsubscribe, "unsubscribe": unsubscribe, "punsubscribe": unsubscribe, "pubsub": pubsubCommand,
-		"flushdb": flushdb, "flushall": flushdb, "wait": wait, "script": scriptCommand,
+		"wait": wait, "script": scriptCommand,
 		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug, "sentinel": sentinel, "role": role,
 		"slowlog": slowlogCommand,
 	}

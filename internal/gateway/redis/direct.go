@@ -7,7 +7,6 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,8 +14,8 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/scantoken"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/budget"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -337,6 +336,9 @@ func scanRows(ctx context.Context, db *client.Client, keys engine.Range, yield f
 	if keys.Values {
 		wanted.End, options = partition.PagePrefix(nil), append(options, clientopt.Raw())
 	}
+	if keys.Interrupted != nil {
+		return scanStep(ctx, db, wanted, keys.Interrupted, yield, options)
+	}
 	for rec, err := range db.Scan(ctx, wanted, options...) {
 		if err != nil || !yield(rec.Key, rec.Value) {
 			return err
@@ -345,27 +347,28 @@ func scanRows(ctx context.Context, db *client.Client, keys engine.Range, yield f
 	return nil
 }
 
-func flushdb(c *call) any {
-	if len(c.args) > 2 || len(c.args) == 2 && !isFlushMode(c.args[1]) {
-		return errSyntax
-	}
-	done, err := c.allowed(func() *kvv1.SessionCall {
-		return batchRequest(c.namespace, &kvv1.BatchOperation{Condition: &kvv1.Condition{}})
-	})
-	if err != nil {
-		return errorReply(err)
-	}
-	ranges := topology.Convert(c.database.Ranges(), func(r database.Range) client.Deletion { return client.Deletion{Start: r.Start, End: r.End} })
-	if c.def.Name == "flushall" {
-		ranges = []client.Deletion{{All: true}}
-	}
-	for i := 0; i < len(ranges) && err == nil; i++ {
-		_, err = c.db().DeleteRange(c.ctx, ranges[i], c.ns())
-	}
-	done(err)
-	return okOr(err)
-}
+// sparsePageKeys is the number of keys below which a page that is not the last one was mostly tombstones.
+const sparsePageKeys = 100
 
-func isFlushMode(word []byte) bool {
-	return strings.EqualFold(string(word), "async") || strings.EqualFold(string(word), "sync")
+// scanStep is a scan that ends after a page with few keys.
+func scanStep(ctx context.Context, db *client.Client, wanted client.Range, interrupted func(last []byte), yield func(key, value []byte) bool, options []client.CallOption) error {
+	for token := []byte(nil); ; {
+		records, next, err := db.ScanPage(ctx, wanted, token, options...)
+		for _, rec := range records {
+			if !yield(rec.Key, rec.Value) {
+				return nil
+			}
+		}
+		if err != nil || len(next) == 0 {
+			return err
+		}
+		if len(records) < sparsePageKeys {
+			last, _, err := scantoken.Decode(next)
+			if err == nil {
+				interrupted(last)
+			}
+			return err
+		}
+		token = next
+	}
 }

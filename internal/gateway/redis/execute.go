@@ -3,6 +3,7 @@ package redis
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -20,7 +22,11 @@ import (
 
 // newEnv returns what the programs of all namespaces have in common.
 func newEnv(cfg *Config) engine.Env {
-	return engine.Env{Scripts: cfg.Scripts, Cursors: cfg.Cursors, Lookups: cfg.Lookups, Receivers: func(ctx context.Context, namespace string, channel []byte) int {
+	hasDatabase := func(namespace string, n database.Number) bool {
+		t := cfg.Topology()
+		return database.In(t.Namespace(namespace)) && (n == 0 || t.Namespace(namespaceOf(t, fmt.Sprint(n))) == nil)
+	}
+	return engine.Env{Scripts: cfg.Scripts, Cursors: cfg.Cursors, Lookups: cfg.Lookups, HasDatabase: hasDatabase, Receivers: func(ctx context.Context, namespace string, channel []byte) int {
 		ns := cfg.Topology().Namespace(namespace)
 		if ns == nil {
 			return 0
@@ -54,7 +60,17 @@ func (c *call) executeHere(ctx context.Context, p *engine.Program, rows engine.R
 }
 
 func (c *conn) program(commands ...[][]byte) *engine.Program {
-	return &engine.Program{Commands: commands, RESP3: c.resp3, Database: c.database}
+	return &engine.Program{Commands: commands, RESP3: c.resp3, Database: c.database, IsAway: c.isAway()}
+}
+
+// isAway returns engine.Program.IsAway. Nodes of the release would decline such a program.
+func (c *conn) isAway() bool {
+	if c.chosen == "" {
+		return false
+	}
+	t := c.cfg.Topology()
+	home, _ := c.caller.Home(t)
+	return c.chosen != home && t.Version >= topology.VersionRedis8
 }
 
 // serveByEngine returns the reply to a command that needs no connection.
@@ -80,6 +96,9 @@ func (c *call) serveByEngine() any {
 	if f.Any.Has(engine.Blocks) {
 		return c.block()
 	}
+	if f.Any.Has(engine.Flushes) {
+		return c.serveFlush(p, f)
+	}
 	return c.replyOf(c.execute(p, f))
 }
 
@@ -98,6 +117,11 @@ func (c *call) execute(p *engine.Program, f engine.Footprint) (engine.Result, er
 	if paths[0] == direct && len(f.Keys) == 1 && !f.Any.Has(engine.Writes) && c.ahead == nil && ns != nil && ns.IsRow(f.Keys[0]) && c.cfg.SharesReads(ns, f.Keys[0]) {
 		if r, err := c.executeBy([]path{round}, p, f); err == nil { // otherwise another node may be able to read
 			return r, nil
+		}
+	}
+	if paths[0] == direct && f.Any.Has(engine.Counts) && hasKeyspace(c.cfg.Topology(), ns) {
+		if r, err := c.executeBy([]path{round}, p, f); err != engine.ErrDeclined && !replaced(err) { // otherwise the keys are scanned here
+			return r, err
 		}
 	}
 	r, err := c.executeBy(paths, p, f)
@@ -219,6 +243,8 @@ func exceedsTransaction(err error, f engine.Footprint) bool {
 // request describes a program to those who check rights.
 func (c *call) request(p *engine.Program, f engine.Footprint) *kvv1.SessionCall {
 	switch {
+	case f.All.Has(engine.Flushes) && !p.Multi:
+		return batchRequest(c.namespace, &kvv1.BatchOperation{Condition: &kvv1.Condition{}})
 	case !f.Any.Has(engine.Writes):
 		return getAllRequest(c.namespace, f.Keys)
 	case f.All.Has(engine.Blind) && len(p.Commands) == 1 && !p.Multi && !f.Any.Has(engine.Edits):

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
@@ -34,7 +35,8 @@ func NewInterpreter(cfg Config) *Interpreter {
 type Tx interface {
 	Get(key []byte) (record.Record, error)
 	Put(key, value []byte, ttlMillis, expiresAtMillis uint64, reclaims bool) error
-	Scan(start, end []byte, limit int, yield func(key []byte) bool) error
+	Scan(q partition.Query, yield func(key []byte) bool) (stoppedAt []byte, _ error)
+	engine.Keyspace
 	Create(page []byte)
 	InPartition(key []byte) bool
 	LargeBytes() int
@@ -56,6 +58,9 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 		env.Limits.Large, env.Limits.Bytes, env.Limits.Time = true, size, t.Settings.MaxCommandTime
 	} else if env.Rule.Groups() {
 		env.Limits.Time = maxTimeInRound
+	}
+	if hasKeyspace(t, t.Namespace(namespace)) {
+		env.Keyspace = tx
 	}
 	rows, observed := i.cfg.Crossings.Observe(namespace, p, roundRows{tx})
 	r, err := engine.Execute(ctx, p, rows, env)
@@ -106,13 +111,17 @@ func (r roundRows) Scan(keys engine.Range, yield func(key, value []byte) bool) (
 	if bytes.Compare(keys.Start, start) > 0 {
 		start = keys.Start
 	}
-	failure := r.tx.Scan(start, record.PrefixEnd(keys.Prefix), keys.Limit, func(key []byte) bool {
+	q := partition.Query{Start: start, End: record.PrefixEnd(keys.Prefix), Limit: keys.Limit, IsStep: keys.Interrupted != nil}
+	stoppedAt, failure := r.tx.Scan(q, func(key []byte) bool {
 		var row engine.Row
 		if keys.Values {
 			row, err = r.Get(key)
 		}
 		return err == nil && yield(bytes.Clone(key), row.Value)
 	})
+	if stoppedAt != nil {
+		keys.Interrupted(stoppedAt)
+	}
 	return cmp.Or(err, failure)
 }
 

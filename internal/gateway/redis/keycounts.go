@@ -9,9 +9,10 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
+	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
-// This file counts keys for INFO. That takes a scan, so a count is used for a while, and the next one is made in the background.
+// This file counts keys for INFO. A namespace that is one partition knows their number. Any other needs a scan, so its count is used for a while, and the next one is made in the background.
 
 const (
 	// A count is used for censusRest times as long as it has taken, and at least for a second.
@@ -20,26 +21,39 @@ const (
 	censusWait = 5 * time.Second
 )
 
-// keyCount is that of a database. millis is the sum of the times to live.
-type keyCount struct {
-	keys, expiring int64
-	millis         float64
-}
-
-// census counts the keys of a namespace.
-type census struct {
+// scannedCounts are the counts of a namespace by its last scan.
+type scannedCounts struct {
 	mu     sync.Mutex
-	counts *[database.Count]keyCount
+	counts *engine.KeyCounts
 	made   time.Time
 	took   time.Duration
 	// done is closed when the count that is under way ends, and nil if there is none.
 	done chan struct{}
 }
 
-// countKeys returns the counts of a namespace, or nil if they are not known yet.
-func (s *Server) countKeys(ctx context.Context, ns *topology.Namespace) *[database.Count]keyCount {
-	known, _ := s.censuses.LoadOrStore(ns.ID, &census{})
-	k := known.(*census)
+// roundWait is how long INFO waits for the round that counts. It has to answer while a large command runs, or replicas are missing.
+const roundWait = time.Second
+
+// countKeys returns the counts of a namespace, or nil if they are not known at the moment.
+func (s *Server) countKeys(ctx context.Context, t *topology.Topology, ns *topology.Namespace) *engine.KeyCounts {
+	if !hasKeyspace(t, ns) {
+		return s.countByScan(ctx, ns)
+	}
+	short, cancel := context.WithTimeout(ctx, roundWait)
+	defer cancel()
+	switch r, _, err := runInRound(short, &s.cfg, ns, &engine.Program{Counts: true}, nil, false); err {
+	case nil:
+		return r.KeyCounts()
+	case engine.ErrDeclined:
+		return s.countByScan(ctx, ns)
+	}
+	return nil
+}
+
+// countByScan returns the counts of a recent scan, or nil.
+func (s *Server) countByScan(ctx context.Context, ns *topology.Namespace) *engine.KeyCounts {
+	known, _ := s.censuses.LoadOrStore(ns.ID, &scannedCounts{})
+	k := known.(*scannedCounts)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.done == nil && time.Since(k.made) > max(time.Second, censusRest*k.took) {
@@ -60,8 +74,8 @@ func (s *Server) countKeys(ctx context.Context, ns *topology.Namespace) *[databa
 	return k.counts
 }
 
-func (k *census) count(ctx context.Context, c *client.Client, ns *topology.Namespace) {
-	began, counts := time.Now(), &[database.Count]keyCount{}
+func (k *scannedCounts) count(ctx context.Context, c *client.Client, ns *topology.Namespace) {
+	began, counts := time.Now(), &engine.KeyCounts{}
 	db := database.Number(0).Within(ns)
 	for rec, err := range c.Scan(ctx, client.Range{KeysOnly: true}, client.Namespace(ns.Name), client.NoSnapshot()) {
 		if err != nil {
@@ -69,9 +83,10 @@ func (k *census) count(ctx context.Context, c *client.Client, ns *topology.Names
 			break
 		}
 		if n, _, ok := db.Split(rec.Key); ok {
-			if counts[n].keys++; !rec.ExpiresAt.IsZero() {
-				counts[n].expiring++
-				counts[n].millis += float64(max(rec.ExpiresAt.UnixMilli()-began.UnixMilli(), 0))
+			counts[n].Keys++
+			if !rec.ExpiresAt.IsZero() {
+				counts[n].Expiring++
+				counts[n].ExpirySum += rec.ExpiresAt.Round(time.Second).Unix()
 			}
 		}
 	}
@@ -90,7 +105,8 @@ func (c *call) keyspace() (fields []any) {
 	if _, numbered := database.Parse(databaseOf(t, c.namespace)); !numbered {
 		home = c.namespace
 	}
-	for n := range database.Number(database.Count) {
+	counted := map[uint32]*engine.KeyCounts{}
+	for _, n := range database.All() {
 		ns, within := t.Namespace(home), n
 		if other := t.Namespace(namespaceOf(t, fmt.Sprint(n))); other != nil && n > 0 {
 			ns, within = other, 0
@@ -98,9 +114,14 @@ func (c *call) keyspace() (fields []any) {
 		if ns == nil || c.db() == nil || !c.caller.Uses(t, ns.Name) {
 			continue
 		}
-		if counts := c.countKeys(c.ctx, ns); counts != nil && counts[within].keys > 0 {
+		if _, known := counted[ns.ID]; !known {
+			counted[ns.ID] = c.countKeys(c.ctx, t, ns)
+		}
+		if counts := counted[ns.ID]; counts != nil && counts[within].Keys > 0 {
 			k := counts[within]
-			fields = append(fields, fmt.Sprint("db", n), fmt.Sprintf("keys=%d,expires=%d,avg_ttl=%.0f", k.keys, k.expiring, k.millis/float64(max(k.expiring, 1))))
+			meanExpiry := 1000 * float64(k.ExpirySum) / float64(max(k.Expiring, 1))
+			meanTTL := max(meanExpiry-float64(time.Now().UnixMilli()), 0)
+			fields = append(fields, fmt.Sprint("db", n), fmt.Sprintf("keys=%d,expires=%d,avg_ttl=%.0f", k.Keys, k.Expiring, meanTTL))
 		}
 	}
 	return fields

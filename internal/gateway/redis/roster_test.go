@@ -86,6 +86,12 @@ func TestTracking(t *testing.T) {
 	r.plays("client tracking off = OK", "client tracking on = OK", "llen q = 0", "rpush q a = 1")
 	r.hears(invalid("q"))
 
+	// The feed does not name the keys of a large flush.
+	writer.says(":0", "eval", "for i = 1, 300 do redis.call('set', i, i) end return 0", "0")
+	r.plays("exists none = 0")
+	writer.plays("flushdb = OK")
+	r.hears(invalid("none"))
+
 	// In RESP2, another connection gets the invalidations.
 	listener, cache := dial(t, c.gateways[2]), dial(t, c.gateways[2])
 	id := strings.Trim(listener.do("client", "id"), ":\r\n")

@@ -207,7 +207,7 @@ func scriptCommand(c *call) any {
 		return topology.Convert(c.cfg.Scripts.Exist(c.ctx, c.args[2:]), func(exists bool) any { return exists })
 	case what == "load", what == "exists":
 		return wrongArity("script|" + what)
-	case what == "flush" && (n == 2 || n == 3 && isFlushMode(c.args[2])):
+	case what == "flush" && (n == 2 || n == 3 && engine.IsFlushMode(c.args[2])):
 		c.cfg.Scripts.Flush(c.ctx)
 		return engine.OK
 	case what == "flush":

@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/core/census"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -31,7 +33,9 @@ func readingWhole(ctx context.Context, cfg *Config, ns *topology.Namespace, p *e
 		if snapshot == 0 {
 			r, err = run()
 		} else {
-			r, err = engine.Execute(ctx, p, snapshotRows{ctx, cfg, ns.Name, snapshot}, env)
+			rows := snapshotRows{ctx, cfg, ns.Name, snapshot}
+			env.Keyspace = rows
+			r, err = engine.Execute(ctx, p, rows, env)
 		}
 		return err
 	})
@@ -72,3 +76,12 @@ func (r snapshotRows) Scan(keys engine.Range, yield func(key, value []byte) bool
 
 // Holds implements engine.Rows.
 func (snapshotRows) Holds([]byte) bool { return true }
+
+// Count implements engine.Keyspace. A census has only the present keys, so those of a snapshot have to be scanned.
+func (snapshotRows) Count() ([]census.SectionTally, bool, error) { return nil, false, nil }
+
+// Sample implements engine.Keyspace.
+func (snapshotRows) Sample([]partition.KeyRange) ([]byte, error) { return nil, nil }
+
+// Clear implements engine.Keyspace.
+func (snapshotRows) Clear([]partition.KeyRange) (bool, error) { return false, nil }

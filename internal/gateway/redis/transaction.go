@@ -124,7 +124,7 @@ func (c *call) outsideOnly() string {
 		return "all its keys must be in one namespace and database, so send SELECT before MULTI"
 	case def.Has(engine.NoMulti):
 		return "send it before MULTI or after EXEC"
-	case def.Has(engine.AllKeys) && (def.Has(engine.Connection) || !engine.OnePartition(c.rule())):
+	case def.Has(engine.AllKeys) && !engine.OnePartition(c.rule()):
 		return "it does not name its keys"
 	}
 	return ""

@@ -18,6 +18,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/node/fairshare"
 	"github.com/kvasirdb/kvasir/internal/node/pace"
@@ -59,6 +60,8 @@ type Config struct {
 	Reads func() uint64
 	// Stored returns the encoded record that this node's replica has of a key. May be nil.
 	Stored func(namespace, vnode uint32, key []byte) ([]byte, error)
+	// Sample is storage.Censuses.Sample. May be nil.
+	Sample func(storage.Place, []partition.KeyRange, int64) (key []byte, keys int)
 	// PartitionFull is as in replica.Config.
 	PartitionFull func(p storage.Place, partition []byte) bool
 	// Interpret runs the programs of Run, also those that other nodes pass on. May be nil.

@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -137,7 +138,12 @@ func newCopy(ns *topology.Namespace, parts []caspaxos.Change) *keyChange {
 
 // copies reports whether the changes of a round are those of a copier. They replace whole records, so the round reads only headers (rule 18).
 func (o *paxosRound) copies() bool {
-	return o.changes[0].Verb == caspaxos.Copy && !mutant.On("copy-loads-values")
+	return o.changes[0].Verb == caspaxos.Copy && !o.clearsCopy() && !mutant.On("copy-loads-values")
+}
+
+// clearsCopy reports whether a change of the round copies range tombstones. It needs those that the partition has.
+func (o *paxosRound) clearsCopy() bool {
+	return o.prepare.namespace.HasHeads() && slices.ContainsFunc(o.changes, func(c *keyChange) bool { return partition.IsClearingCopy(&c.Change) })
 }
 
 // copyPageBytes ends the page of headers that such a round reads. Replicas count a sixteenth of the values that they leave out. So a round

@@ -205,7 +205,8 @@ func (r *proposer) emptyChange(timeout time.Duration) *keyChange {
 
 // flushBeforeAnswer flushes the head if a change asks for that, or if copies for reports must have its writes (rule 14).
 func (o partitionRound) flushBeforeAnswer() error {
-	h, p, applied, asked := o.head, o.prepare, false, false
+	h, p, applied := o.head, o.prepare, false
+	asked := o.rows.round.Cleared // until a majority has stored range tombstones, it cannot count its keys
 	for i, c := range o.changes {
 		applied, asked = applied || !c.ReadOnly && o.outcomes[i].Verdict == caspaxos.Applied, asked || c.flush
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
 // rowReader reads the stored rows that belong to the head which a prepare phase has found.
@@ -102,7 +103,11 @@ func (r *rowReader) askHolders(f caspaxos.Found, keys [][]byte) (partition.Rows,
 
 // join returns the greatest rows of replies. The error is that of a refused ballot if a later round has changed them.
 func (r *rowReader) join(q *partition.Query, replies []*reply) (all partition.Page, _ error) {
+	var latestCleared *replicav1.RowPage
 	for i, reply := range replies {
+		if reply.page.GetCleared() > latestCleared.GetCleared() {
+			latestCleared = reply.page
+		}
 		rows, err := partition.DecodeRows(reply.page.GetRows())
 		if err != nil {
 			return all, err
@@ -116,7 +121,10 @@ func (r *rowReader) join(q *partition.Query, replies []*reply) (all partition.Pa
 			all = q.Join(all, page)
 		}
 	}
-	if latest := max(all.Rows.Latest(), r.certificate); latest > r.bound && !mutant.On("rows-above-head") {
+	if !mutant.On("stored-tombstones-ignored") { // a replica that lacks them still has the rows
+		all.Rows = partition.DecodeRangeTombstones(latestCleared.GetRangeTombstones()).Filter(all.Rows)
+	}
+	if latest := max(all.Rows.Latest(), r.certificate, hlc.Timestamp(latestCleared.GetCleared())); latest > r.bound && !mutant.On("rows-above-head") {
 		return all, tooLow(latest)
 	}
 	return all, nil
@@ -201,6 +209,10 @@ func (c *Coordinator) pollRows(r *run, ns *topology.Namespace, head []byte, q *p
 	if !f.Decided && len(f.Record.LeftOut()) > 0 && !mutant.On("left-out-rows-read") {
 		return page, tooLow(ballot) // a majority may lack them
 	}
+	if !f.Decided && carried.RangeTombstones() != nil && carried[len(carried)-1].Time() == ballot {
+		return page, tooLow(ballot) // they may never take effect
+	}
+	overlay := carried
 	carried = q.Select(carried, nil)
 	bound := ballot
 	if !f.Decided && !mutant.On("rows-above-base") { // a round with a lower version may have been decided instead
@@ -215,7 +227,7 @@ func (c *Coordinator) pollRows(r *run, ns *topology.Namespace, head []byte, q *p
 	if !f.Decided && len(carried) > 0 && q.Select(carried, page.Last).Latest() == ballot && !mutant.On("undecided-rows-read") {
 		return page, tooLow(ballot)
 	}
-	page.Page, page.clock, page.forgotten = q.Overlay(page.Page, carried), f.Clock, reader.promise
+	page.Page, page.clock, page.forgotten = q.Overlay(page.Page, overlay), f.Clock, reader.promise
 	return page, nil
 }
 

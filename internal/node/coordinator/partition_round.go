@@ -213,7 +213,7 @@ func (o partitionRound) assertFirstPage() {
 		largest = max(largest, len(row.Record))
 	}
 	assert.That(sizeBytes-largest <= maxRoundReadBytes, "a round begins with a bounded page of rows", sizeBytes)
-	if o.changes[0].Verb == caspaxos.Copy {
+	if o.changes[0].Verb == caspaxos.Copy && !o.clearsCopy() {
 		assert.That(sizeBytes <= len(rows)*maxRowHeaderBytes, "the round of a copier reads only headers", len(rows), sizeBytes)
 	}
 }

@@ -31,7 +31,7 @@ type Tx struct {
 type txRows interface {
 	Apply(*caspaxos.Change) (_ caspaxos.Outcome, ok bool)
 	End(caspaxos.Verdict)
-	ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) (ok bool)
+	ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) (stoppedAt []byte, ok bool)
 	// Create is partition.Round.Create.
 	Create(page []byte)
 }
@@ -39,8 +39,8 @@ type txRows interface {
 // keyTx are the txRows of a key by itself, which has neither neighbours nor pages.
 type keyTx struct{ *caspaxos.Tx }
 
-func (keyTx) ScanKeys(partition.Query, func([]byte, bool) bool) bool { return false }
-func (keyTx) Create([]byte)                                          {}
+func (keyTx) ScanKeys(partition.Query, func([]byte, bool) bool) ([]byte, bool) { return nil, false }
+func (keyTx) Create([]byte)                                                    {}
 
 // largeTx are the txRows of a large program, which confirms its reads in batches.
 type largeTx struct{ *workspace.Workspace }
@@ -55,16 +55,16 @@ type partitionTx struct {
 
 func (r partitionTx) Create(page []byte) { r.rows.round.Create(page) }
 
-func (r partitionTx) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) bool {
+func (r partitionTx) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) ([]byte, bool) {
 	large, before := false, r.rows.readBytes
-	err := partition.ScanKeys(q, r.rows.askAgain, r.rows.round.Carried(), r.rows.round, func(key []byte, sure bool) bool {
+	stoppedAt, err := partition.ScanKeys(q, r.rows.askAgain, r.rows.round.Carried(), r.rows.round, func(key []byte, sure bool) bool {
 		large = r.rows.readBytes-before > maxRoundReadBytes
 		return !large && yield(key, sure)
 	})
 	if r.rows.failure = cmp.Or(r.rows.failure, err); large {
 		r.End(caspaxos.TooLarge)
 	}
-	return !large && err == nil
+	return stoppedAt, !large && err == nil
 }
 
 var errProgramEnded = errors.New("the program cannot continue in this round")
@@ -110,24 +110,26 @@ func (tx *Tx) DeleteSegment(key []byte) error {
 	return err
 }
 
-// Scan yields the keys of users in [start, end) that have values, until yield returns false. An empty end means no end. limit, unless it is
-// 0, is how many the caller expects to need. The range must be within the partition.
-func (tx *Tx) Scan(start, end []byte, limit int, yield func(key []byte) bool) (err error) {
-	if p, shared := tx.namespace.Partition.OfRange(start, end); !shared || !bytes.Equal(partition.HeadKey(p), tx.register) {
+// Scan yields the keys of users in the range of a query that have values, until yield returns false. An empty end means no end. The limit,
+// unless it is 0, is how many the caller expects to need. The range must be within the partition. stoppedAt is as for partition.ScanKeys.
+func (tx *Tx) Scan(q partition.Query, yield func(key []byte) bool) (stoppedAt []byte, err error) {
+	if p, shared := tx.namespace.Partition.OfRange(q.Start, q.End); !shared || !bytes.Equal(partition.HeadKey(p), tx.register) {
 		tx.rows.End(caspaxos.Declined)
-		return errProgramEnded
+		return nil, errProgramEnded
 	}
-	if !tx.rows.ScanKeys(partition.Query{Start: start, End: tx.namespace.Partition.UserEnd(end), Limit: limit}, func(key []byte, live bool) bool {
+	q.End = tx.namespace.Partition.UserEnd(q.End)
+	stoppedAt, ok := tx.rows.ScanKeys(q, func(key []byte, live bool) bool {
 		if !live {
 			var o caspaxos.Outcome
 			o, err = tx.apply(caspaxos.Change{Key: key, Verb: caspaxos.Check})
 			live = o.Present.Kind == record.Value
 		}
 		return err == nil && (!live || yield(key))
-	}) {
-		return errProgramEnded
+	})
+	if !ok {
+		return nil, errProgramEnded
 	}
-	return err
+	return stoppedAt, err
 }
 
 // Rule returns the partition rule of the namespace.

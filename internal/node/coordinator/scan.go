@@ -16,6 +16,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/scantoken"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/admission"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator/request"
@@ -199,7 +200,7 @@ func (c *Coordinator) newScan(run *run, r *kvv1.ScanRequest, ns *topology.Namesp
 		return nil, err
 	}
 	if len(r.GetResumeToken()) > 0 {
-		last, returned, err := decodeResume(r.GetResumeToken())
+		last, returned, err := scantoken.Decode(r.GetResumeToken())
 		if err != nil {
 			return nil, kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", err).With("field", "resume_token")
 		}
@@ -489,7 +490,7 @@ func (s *scan) full() bool {
 // cut ends the page with a resume token for the next one.
 // REQUIRES: s.last is set.
 func (s *scan) cut() {
-	s.page.ResumeToken = encodeResume(s.last, s.returned)
+	s.page.ResumeToken = scantoken.Encode(s.last, s.returned)
 	s.done = true
 }
 

@@ -3,7 +3,6 @@ package coordinator
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -74,24 +73,6 @@ func (s *scan) bound(parts []*part) (bound []byte) {
 		}
 	}
 	return bound
-}
-
-// A resume token, format 1: format(1) records returned(uvarint) last key.
-const resumeFormat = 1
-
-func encodeResume(last []byte, returned uint64) []byte {
-	return append(binary.AppendUvarint([]byte{resumeFormat}, returned), last...)
-}
-
-func decodeResume(b []byte) (last []byte, returned uint64, err error) {
-	if len(b) < 2 || b[0] != resumeFormat {
-		return nil, 0, fmt.Errorf("the resume token is not one of this cluster's")
-	}
-	returned, n := binary.Uvarint(b[1:])
-	if n <= 0 || len(b) > topology.MaxKeyBytes+partition.PageKeyBytes+1+binary.MaxVarintLen64 {
-		return nil, 0, fmt.Errorf("the resume token is damaged")
-	}
-	return slices.Clone(b[1+n:]), returned, nil
 }
 
 // A scan by vnodes reads one group of them after the other. Its resume token is the group, and the token within that.

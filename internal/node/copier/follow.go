@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -32,7 +33,9 @@ type step struct {
 	index   map[string]int
 	bytes   int
 	// last is the timestamp of its last change. watermark, unless it is nil, follows the changes, and has arrived then.
-	last      uint64
+	last uint64
+	// cleared is the version of the last range tombstones up to the watermark.
+	cleared   hlc.Timestamp
 	watermark *client.Change
 	arrived   time.Time
 }
@@ -81,14 +84,14 @@ func (s *step) withWaiting(waiting <-chan *step) []*step {
 		for _, r := range next.records {
 			s.add(r)
 		}
-		s.last, s.watermark, s.arrived = max(s.last, next.last), next.watermark, next.arrived
+		s.last, s.watermark, s.arrived, s.cleared = max(s.last, next.last), next.watermark, next.arrived, next.cleared
 	}
 	return []*step{s}
 }
 
-// watch sends the changes after a token, in steps.
-func (c *copier) watch(ctx context.Context, token []byte, steps chan<- *step) error {
-	s := &step{}
+// watch sends the changes after a checkpoint, in steps.
+func (c *copier) watch(ctx context.Context, from *topologyv1.Checkpoint, steps chan<- *step) error {
+	s, clearings := &step{}, partition.Clearings{Last: hlc.Timestamp(from.GetCleared())}
 	send := func() {
 		select {
 		case <-ctx.Done():
@@ -96,15 +99,25 @@ func (c *copier) watch(ctx context.Context, token []byte, steps chan<- *step) er
 		}
 		s = &step{}
 	}
-	for change, err := range c.changes(ctx, client.From(token)) {
+	for change, err := range c.changes(ctx, client.From(from.GetToken())) {
 		switch {
 		case err != nil:
 			return err
 		case change.Kind == client.Watermark:
-			s.watermark, s.arrived = &change, time.Now()
+			s.watermark, s.arrived, s.cleared = &change, time.Now(), clearings.Last
 			send()
 		case change.WithoutValue:
 			return fmt.Errorf("%w: the feed has changes without their values", client.ErrTokenTooOld)
+		case c.source.HasHeads() && partition.IsTombstonesKey(change.Key):
+			if clearings.Note(change.Value, hlc.Timestamp(change.Version.Timestamp), hlc.Max) && !mutant.On("copier-ignores-clearing") {
+				if len(s.records) > 0 {
+					send()
+				}
+				s.last = change.Timestamp
+				s.add(copiedOf(change.Key, change.Value, false, change.Version, change.ExpiresAt))
+				send()
+			}
+		case clearings.Deletes(change.Key, hlc.Timestamp(change.Version.Timestamp), 0): // the feed has repeated it
 		default:
 			if s.endsBefore(change.Timestamp) {
 				send()
@@ -120,8 +133,14 @@ func (c *copier) watch(ctx context.Context, token []byte, steps chan<- *step) er
 const maxRemembered = 1 << 14
 
 func (c *copier) changes(ctx context.Context, from client.CallOption) func(func(client.Change, error) bool) {
-	return c.from.Watch(ctx, client.Range{}, from, client.Namespace(c.source.Name), client.InOrder(), client.NoList(), clientopt.Raw(),
-		clientopt.MaxDelivered(maxRemembered), clientopt.StreamTransactions(), client.Interrupted(func(err error) { c.stall(err.Error()) }))
+	options := []client.CallOption{
+		from, client.Namespace(c.source.Name), client.InOrder(), client.NoList(), clientopt.Raw(),
+		clientopt.MaxDelivered(maxRemembered), clientopt.StreamTransactions(), client.Interrupted(func(err error) { c.stall(err.Error()) }),
+	}
+	if c.takesClearings() {
+		options = append(options, clientopt.RangeTombstones())
+	}
+	return c.from.Watch(ctx, client.Range{}, options...)
 }
 
 // present returns a watermark that the source's logs have just closed. A scan that begins afterwards has all that precedes it.
@@ -166,8 +185,8 @@ func (c *copier) follow(ctx context.Context) error {
 	}
 	c.began = first.Now + uint64(hlc.At(clockMargin.Milliseconds()))
 	group, ctx := errgroup.WithContext(ctx)
-	steps, token := make(chan *step, 3), c.at.GetToken()
-	group.Go(func() error { return c.watch(ctx, token, steps) })
+	steps, from := make(chan *step, 3), c.at
+	group.Go(func() error { return c.watch(ctx, from, steps) })
 	group.Go(func() (err error) {
 		for whole := false; err == nil; {
 			if stop := c.stopAt.Load(); stop != 0 && (whole && c.moment() >= stop || mutant.On("copier-stops-early")) {
@@ -242,7 +261,9 @@ func (c *copier) take(ctx context.Context, s *step) (err error) {
 		}
 	}
 	before := c.at.GetWatermark()
-	c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = w.Token, max(at.Watermark, w.Timestamp) })
+	c.advance(func(at *topologyv1.Checkpoint) {
+		at.Token, at.Watermark, at.Cleared = w.Token, max(at.Watermark, w.Timestamp), uint64(s.cleared)
+	})
 	if c.log != nil {
 		c.aheadMs = max(c.aheadMs, c.aheadBy(w, s.arrived))
 		if err := c.log.commit(ctx, before, c.aheadMs); err != nil {

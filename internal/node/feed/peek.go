@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -29,6 +30,9 @@ func (w *watch) peek(ctx context.Context) (complete bool, _ error) {
 			return false, nil
 		}
 		for key, rows := range page.byKey {
+			if w.heads && partition.IsTombstonesKey([]byte(key)) { // the logs do not name the keys
+				return false, nil
+			}
 			var written hlc.Timestamp
 			for _, row := range rows {
 				for _, e := range effectsOf(row) {

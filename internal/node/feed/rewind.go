@@ -30,6 +30,19 @@ type rewound struct {
 	bytes int
 }
 
+// remember notes a change of a key, unless a later one is known.
+func (changed *rewound) remember(key string, c *change) {
+	former := changed.byKey[key]
+	if former != nil && former.version.Compare(c.version) > 0 {
+		return
+	}
+	if former != nil {
+		changed.bytes -= former.sizeBytes()
+	}
+	changed.byKey[key] = c
+	changed.bytes += c.sizeBytes()
+}
+
 // rewindList completes a list that was read at a time after the end of the watch.
 func (w *watch) rewindList(ctx context.Context, ns *topology.Namespace, listedAt hlc.Timestamp) error {
 	if err := w.awaitSlot(ctx); err != nil {
@@ -38,8 +51,11 @@ func (w *watch) rewindList(ctx context.Context, ns *topology.Namespace, listedAt
 	defer func() { <-w.catchUpSlots }()
 	changed := rewound{byKey: map[string]*change{}}
 	err := w.replay(ctx, ns, w.until, listedAt, func(c *change) error {
+		if w.isClearing(c) && c.at > w.until && w.clears(c) {
+			return w.errCannotRewind("FLUSHDB or FLUSHALL has deleted many keys since")
+		}
 		_, known := changed.byKey[string(c.Key)]
-		if known || c.at <= w.until || (w.labels && partition.IsPage(c.Key)) {
+		if known || c.at <= w.until || w.isClearing(c) || (w.labels && partition.IsPage(c.Key)) {
 			return nil
 		}
 		changed.byKey[string(c.Key)] = nil
@@ -76,15 +92,17 @@ func (w *watch) rewindList(ctx context.Context, ns *topology.Namespace, listedAt
 func (w *watch) findEarlier(ctx context.Context, ns *topology.Namespace, changed *rewound) (begins hlc.Timestamp, _ error) {
 	for {
 		err := w.replay(ctx, ns, begins, w.until, func(c *change) error {
-			former, wanted := changed.byKey[string(c.Key)]
-			if !wanted || c.at > w.until || (former != nil && former.version.Compare(c.version) > 0) {
-				return nil
+			_, wanted := changed.byKey[string(c.Key)]
+			switch {
+			case c.at > w.until:
+			case w.isClearing(c) && c.WithoutValue:
+				return w.errCannotRewind("FLUSHDB or FLUSHALL has deleted many keys, and the log does not show which")
+			case w.isClearing(c):
+				changed.rewindClearing(c)
+			case wanted:
+				changed.remember(string(c.Key), c.detached())
 			}
-			if former != nil {
-				changed.bytes -= former.sizeBytes()
-			}
-			changed.byKey[string(c.Key)] = c.detached()
-			return w.grow(changed, c.sizeBytes())
+			return w.grow(changed, 0)
 		})
 		gap, lacking := errors.AsType[*gapError](err)
 		if !lacking {

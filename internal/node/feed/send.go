@@ -44,7 +44,9 @@ type sender struct {
 
 func (w *watch) add(c *change) {
 	switch pb := c.Change; {
-	case c.at > w.until, w.isLock(c), w.labels && partition.IsPage(pb.Key):
+	case c.at > w.until, w.cleared != nil, w.isLock(c), w.labels && partition.IsPage(pb.Key):
+	case w.isClearing(c):
+		w.addClearing(c)
 	case w.req.GetKeysOnly() && !pb.Deleted && !pb.WithoutValue:
 		w.changes = append(w.changes, &kvv1.Change{
 			Key: pb.Key, WithoutValue: true, Version: pb.Version, ExpiresAtMs: pb.ExpiresAtMs, Timestamp: pb.Timestamp, TimeMs: pb.TimeMs, Late: pb.Late,
@@ -66,6 +68,9 @@ func (w *watch) hurry(ns *topology.Namespace) {
 func (w *watch) flush(stalled string) error { return w.flushWith(&kvv1.WatchResponse{}, stalled) }
 
 func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
+	if w.cleared != nil { // no watermark may pass the range tombstones
+		return cmp.Or(w.send(&kvv1.WatchResponse{}), errCleared)
+	}
 	t, why := w.resumeToken, stalled
 	if w.preview != nil && !mutant.On("feed-preview") {
 		t, why = w.preview.held, cmp.Or(stalled, w.preview.why)

@@ -36,6 +36,7 @@ func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 	if !mutant.On("feed-order") {
 		err = w.closeLogs(ctx, ns, mayBeIncomplete)
 	}
+	w.passClearing()
 	var listedAt hlc.Timestamp
 	if err == nil {
 		listedAt, err = w.sendList(ctx, t, ns)

@@ -91,7 +91,7 @@ func (s *Service) register(with prometheus.Registerer) {
 	}
 	s.metrics.readFirst = prometheus.NewCounter(prometheus.CounterOpts(opts("read_first_total", "Keys that had to be read before a change was delivered to a watch, because too few replicas had the change in their logs.")))
 	s.metrics.lists = prometheus.NewCounterVec(prometheus.CounterOpts(opts("lists_total", "Times that a watch began to list all current records, by cause.")), []string{"why"})
-	for _, why := range []string{"asked", "log_too_short", "replaced", "incomplete"} {
+	for _, why := range []string{"asked", "log_too_short", "replaced", "incomplete", "flushed"} {
 		s.metrics.lists.WithLabelValues(why)
 	}
 	with.MustRegister(s.metrics.readFirst, s.metrics.lists,

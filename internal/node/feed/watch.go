@@ -41,6 +41,8 @@ type watch struct {
 	// heads is set if the namespace has them, and so may have large programs.
 	heads bool
 	spans spans
+	// cleared is set once the watch has met range tombstones for which it needs a list. listedClearing has them while it sends that.
+	cleared, listedClearing *change
 	// until is the time of the last change to deliver.
 	until hlc.Timestamp
 	resumeToken
@@ -86,6 +88,8 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 		}
 		gap, lacking := errors.AsType[*gapError](err)
 		switch {
+		case err == errCleared:
+			err = w.listAfterClearing(ctx)
 		case lacking && r.GetNoList():
 			return w.tooOld(gap)
 		case lacking:
@@ -355,7 +359,7 @@ func (w *watch) streamLive(ctx context.Context, s cursor) error {
 			}
 			var selected []*change
 			for _, c := range s.wanted(changes) {
-				if (w.keys.has(c.vnode, c.Key) || w.isLock(c) && w.keys.hasVnode(c.vnode)) && s.delivers(c, from) {
+				if (w.keys.has(c.vnode, c.Key) || (w.isLock(c) || w.isClearing(c)) && w.keys.hasVnode(c.vnode)) && s.delivers(c, from) {
 					selected = append(selected, c)
 				}
 			}

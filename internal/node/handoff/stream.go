@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/replica"
@@ -147,11 +148,25 @@ func (s *vnodeStream) add(ctx context.Context, entries []*replicav1.Entry) error
 		}
 	}
 	for _, e := range entries {
-		if err := s.file.Add(e.GetKey(), e.GetRecord()); err != nil {
+		if err := s.ingest(e); err != nil {
 			return localError{err}
 		}
 	}
 	return nil
+}
+
+// ingest adds a record to the file. The store does not look into files, so it has to be told of range tombstones.
+func (s *vnodeStream) ingest(e *replicav1.Entry) error {
+	if s.namespace.HasHeads() && partition.IsTombstonesKey(e.GetKey()) && !mutant.On("ingested-tombstones-ignored") {
+		rec, err := record.Decode(e.GetRecord())
+		if err == nil {
+			err = s.cfg.Store.ApplyRangeTombstones(s.place(), rec.Payload)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return s.file.Add(e.GetKey(), e.GetRecord())
 }
 
 // finish ingests the file, and notes the progress.

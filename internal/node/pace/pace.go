@@ -26,6 +26,7 @@ const (
 	MeasureExpiry
 	MeasureExpiryNearLimit
 	SweepPages
+	Census
 	jobCount
 )
 
@@ -63,6 +64,8 @@ var table = [jobCount]row{
 	MeasureExpiryNearLimit: {restFactor: 9, polls: true},
 	// The part of a search for the pages of deleted collections that has found none. The rest of it is urgent.
 	SweepPages: {restFactor: 19, polls: true},
+	// Counting the keys of a partition, above all after a start. Until a majority of its replicas has done so, DBSIZE is a scan.
+	Census: {restFactor: 2, maxRest: time.Second},
 }
 
 const (

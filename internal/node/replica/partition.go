@@ -46,7 +46,7 @@ var errNotCached = errors.New("the row is not cached")
 // readCachedPartition is readPartition, with the promise of a ballot, for what does not have to wait. Otherwise it returns neither a reply
 // nor an error.
 func (f *frame) readCachedPartition(op *replicav1.Read, ballot record.Version) (_ *replicav1.Reply, err error) {
-	r, ok := f.newRowRead(op), len(op.GetRows().GetEnd()) == 0 && !seeks(op.GetRows())
+	r, ok := f.newRowRead(op), len(op.GetRows().GetEnd()) == 0 && !seeks(op.GetRows()) && !op.GetRows().GetCensus()
 	if ok && op.GetTrimHead() {
 		r.promise, ok = f.cfg.Store.GC.KeptPromise(r.place, false)
 	}
@@ -137,17 +137,35 @@ func (r *rowRead) answer(encoded []byte, get func(key []byte) ([]byte, error)) (
 		if lock, _ := carried.Lock(); lock.Key != nil && !r.query.Covers(nil, lock.Key) {
 			rows = rows.With(partition.Row{Key: lock.Key, Record: lock.Record})
 		}
-		leftOut := slices.DeleteFunc(head.LeftOut(), func(key []byte) bool { return !r.query.Covers(nil, key) })
+		if carried.RangeTombstones() != nil && !r.query.Covers(nil, carried[len(carried)-1].Key) {
+			last := carried[len(carried)-1]
+			rows = rows.With(partition.Row{Key: last.Key, Record: last.Record})
+		}
+		leftOut := slices.DeleteFunc(head.LeftOut(), func(key []byte) bool { return !r.query.Covers(nil, key) && !partition.IsTombstonesKey(key) })
 		res.Record = record.Encode(record.Record{Version: head.Version, Kind: head.Kind, Payload: rows.Encode()}.WithBase(head.Base().Time).WithLeftOut(leftOut))
 	}
 	if len(res.Record) > 0 && len(r.page.Rows) > 0 && len(res.Record)+len(r.page.Rows) > caspaxos.MaxProposalBytes {
 		return nil, kverror.Errorf(codes.Aborted, kverror.ReasonBelowPromise, "the head of the partition and the rows do not fit into one reply").With(LargeHead, true)
 	}
 	r.digest.Write(r.page.Last)
+	r.addRangeTombstones()
 	r.carried = nil // the reply points into r, and must not keep the whole head in memory
 	res.Rows, r.page.Digest, r.page.Promise = &r.page, r.digest.Sum64(), uint64(r.promise)
 	r.page.Full = r.partitionFull(r.topology.NamespaceByID(r.place.Namespace), r.place.Vnode, r.op.GetKey())
 	return r.withState(r.place, reply), nil
+}
+
+// addRangeTombstones tells the reader which rows this replica may have removed. That has to follow the reading of the rows.
+func (r *rowRead) addRangeTombstones() {
+	all := r.cfg.Store.RangeTombstones(r.place)
+	if all == nil {
+		return
+	}
+	r.page.Cleared = uint64(all.Latest())
+	r.digest.Write(binary.BigEndian.AppendUint64(make([]byte, 0, 8), r.page.Cleared))
+	if r.op.GetSkipHead() {
+		r.page.RangeTombstones = all.Encode()
+	}
 }
 
 // selectCarried returns the rows of the head that the query asks for. A listing of keys gets no values: each of many readers would
@@ -159,7 +177,7 @@ func (r *rowRead) selectCarried() (_ partition.Rows, err error) {
 	}
 	lock, _ := rows.Lock()
 	for i, row := range rows {
-		if bytes.Equal(row.Key, lock.Key) {
+		if bytes.Equal(row.Key, lock.Key) || partition.IsTombstonesKey(row.Key) {
 			continue
 		}
 		if rows[i].Record, err = header(row.Record); err != nil {
@@ -189,6 +207,10 @@ func seeks(q *replicav1.RowQuery) bool { return q.GetKeysOnly() && len(q.GetKeys
 
 func (r *rowRead) readRows(get func(key []byte) ([]byte, error)) error {
 	q := r.query
+	if q.Census {
+		r.page.Census = r.census()
+		return nil
+	}
 	visit := func(key, rec []byte) bool { return r.hidden(key) || r.add(key, rec) }
 	if len(q.End) > 0 {
 		err := r.cfg.Store.ScanRange(storage.Range{Place: r.place, Start: q.Start, End: q.End, Reverse: q.Reverse, Unsynced: true}, visit)
@@ -213,10 +235,14 @@ func (r *rowRead) hidden(key []byte) bool {
 	return ok
 }
 
+// maxDeadRows ends a page with a small limit, so that a step of SCAN is quick among any number of tombstones.
+var maxDeadRows = metamorphic.Limit("replica.maxDeadRows", 4096, 4)
+
 // add adds a stored row, and reports whether the page was not full.
 func (r *rowRead) add(key, encoded []byte) bool {
 	q := r.query
-	if r.visited >= maxScanRecords || q.Limit > 0 && r.values >= q.Limit || r.sizeBytes >= atMost(q.LimitBytes, 2*maxScanBytes) {
+	isAtLimit := q.Limit > 0 && (r.values >= q.Limit || r.visited-r.values >= max(q.Limit, maxDeadRows))
+	if r.visited >= maxScanRecords || isAtLimit || r.sizeBytes >= atMost(q.LimitBytes, 2*maxScanBytes) {
 		r.page.Last = r.last
 		return false
 	}

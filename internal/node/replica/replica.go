@@ -59,8 +59,8 @@ type Config struct {
 	Address string
 	// Applied returns the newest epoch that is on disk, and older than which no request runs. Default: Fence.Drained.
 	Applied func() uint64
-	// Cursor returns the key for a cursor of a client of Redis: see replicav1.Cursor. May be nil.
-	Cursor func(cursor uint64) []byte
+	// Cursor keeps or returns the key for a cursor of a Redis client. May be nil.
+	Cursor func(*replicav1.Cursor) []byte
 	// Relay and Propose pass a call to the coordinator of this node. They do not block. May be nil.
 	Relay   func(call *replicav1.Call, done func(*replicav1.RelayResult))
 	Propose func(epoch uint64, op *replicav1.Propose, done func(*replicav1.ProposeResult))
@@ -301,7 +301,7 @@ func (f *frame) serveOne(ctx context.Context, c *replicav1.Call) {
 	case *replicav1.Call_Held:
 		reply, err = f.held(op.Held)
 	case *replicav1.Call_Cursor:
-		reply, err = &replicav1.Reply{Result: &replicav1.Reply_Cursor{Cursor: &replicav1.CursorResult{Key: f.cfg.Cursor(op.Cursor.GetCursor())}}}, nil
+		reply, err = &replicav1.Reply{Result: &replicav1.Reply_Cursor{Cursor: &replicav1.CursorResult{Key: f.cfg.Cursor(op.Cursor)}}}, nil
 	}
 	f.answer(c, reply, err)
 }

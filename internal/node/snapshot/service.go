@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/snapshot"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -189,7 +190,11 @@ func (s *Images) Publish(_ context.Context, r *replicav1.PublishRequest) (*repli
 		return nil, err
 	}
 	size := 0
+	ns := s.cfg.Topology().NamespaceByID(im.request.GetNamespace())
 	for _, e := range r.GetOverlay() {
+		if ns != nil && ns.HasHeads() && partition.IsTombstonesKey(e.GetKey()) {
+			im.SetRangeTombstones(partition.Rows{{Key: e.GetKey(), Record: bytes.Clone(e.GetRecord())}}.RangeTombstones())
+		}
 		im.Overlay(storage.Overlaid{Vnode: vnodeOf(e.GetKey()), Key: bytes.Clone(e.GetKey()), Record: bytes.Clone(e.GetRecord())})
 		size += len(e.GetKey()) + len(e.GetRecord())
 	}

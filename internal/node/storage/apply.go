@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
@@ -60,8 +61,8 @@ type Commit struct {
 	keys  []storeKey
 	// repeated is nil until addedVersion needs it.
 	repeated map[string]*record.Version
-	// sizes has the records of the batch that LiveSizes has counted.
-	sizes map[string]valueSize
+	// counted has the records of the batch that LiveSizes or Censuses have counted.
+	counted map[string]outline
 	// applied is set when the batch has something to sync.
 	applied bool
 	// refused are the writes that were not stored because of a greater ballot.
@@ -101,6 +102,7 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 	keys, buf := make([]storeKey, len(writes)), make([]byte, 0, size)
 	newest := hlc.Timestamp(0)
 	var set stripeSet
+	hasRows := false
 	for i := range writes {
 		w := &writes[i]
 		if w.Decoded.Kind == 0 {
@@ -109,6 +111,12 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 				return nil, fmt.Errorf("%w: record of key %q: %w", ErrCorrupt, w.Key, err)
 			}
 		}
+		if w.NoBallot && partition.IsTombstonesKey(w.Key) {
+			if err := s.raiseRangeTombstones(w.Place(), w.Decoded.Payload); err != nil {
+				return nil, err
+			}
+		}
+		hasRows = hasRows || w.NoBallot
 		newest = max(newest, w.Decoded.Version.Time)
 		buf = appendRecordKey(buf[len(buf):], w.Namespace, w.Vnode, w.Key)
 		keys[i] = newStoreKey(buf)
@@ -132,6 +140,10 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 		if err := c.batch.Set(hintKey(h.Target, h.Seq), encodeHint(h), nil); err != nil {
 			return nil, errors.Join(err, c.batch.Close())
 		}
+	}
+	if hasRows {
+		s.Census.changing.RLock()
+		defer s.Census.changing.RUnlock()
 	}
 	if err := s.apply(c, &set, writes); err != nil {
 		c.err = err
@@ -181,6 +193,9 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 			c.refused = append(c.refused, Refusal{i, highest})
 			continue
 		}
+		if w.NoBallot && s.RangeTombstones(w.Place()).Deletes(w.Key, w.Record) {
+			continue
+		}
 		if w.Repair && s.collected(c, c.keys[i], w) {
 			continue
 		}
@@ -189,6 +204,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 				c.overtaken = append(c.overtaken, Overtaken{i, by})
 			}
 		}
+		was, counts := s.replacedBy(c, c.keys[i], w)
 		err := s.addRows(c, c.keys[i], w)
 		before := c.batch.Count()
 		if err = errors.Join(err, s.addRecord(c, c.keys[i], w)); err != nil {
@@ -197,7 +213,9 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		}
 		if changed[i] = c.batch.Count() > before; changed[i] {
 			c.noteAdded(c.keys[i].bytes, w.Decoded.Version)
-			s.Sizes.note(c, c.keys[i], w)
+		}
+		if changed[i] && counts {
+			s.count(c, c.keys[i], w, was)
 		}
 		if !w.Repair || !changed[i] {
 			continue
@@ -253,11 +271,13 @@ func (s *Store) reserveFor(t hlc.Timestamp) error {
 	return s.ReserveClock(t)
 }
 
-// forget removes keys from the caches after their records could not be written.
+// forget removes keys from the caches and the counts after their records could not be written.
 // REQUIRES: the latches of keys are held.
 func (s *Store) forget(keys []storeKey) {
 	for _, k := range keys {
 		s.latches.at(k).drop(k.bytes)
+		p, _ := decodePlace(k.bytes) // it is the key of a record
+		s.forgetCounts(p)
 	}
 }
 

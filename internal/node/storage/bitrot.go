@@ -23,6 +23,7 @@ type BitRot struct {
 	*engine
 	latches     *latches
 	trees       *MerkleTrees
+	census      *Censuses
 	gc          *GC
 	quarantines *Quarantines
 	logs        *Logs

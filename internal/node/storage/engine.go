@@ -77,6 +77,9 @@ type engine struct {
 	dbClosing chan struct{}
 	// heads has an *openHeads for some places.
 	heads sync.Map
+	// scanned counts the records that scans have visited.
+	scanned    atomic.Uint64
+	tombstones rangeTombstones
 }
 
 // chanMutex is a mutex that may be held while the disk works. A wait for it can be part of a select, and does not stop the

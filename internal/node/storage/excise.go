@@ -92,6 +92,7 @@ func (r *BitRot) excise(ctx context.Context, q *Quarantine) error {
 	err := r.commit(func() error { return r.db.Excise(ctx, pebble.KeyRange{Start: q.lower, End: q.upper}) })
 	off.resume()
 	r.trees.forget(q.Covers)
+	r.census.forget(q.Covers)
 	// This replica no longer has what it had when it promised: a certificate must not be issued as if
 	// nothing had changed.
 	r.gc.states.Range(func(p, e any) bool {

@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 )
 
 // ErrImageClosed is the error of a read of an image after Close.
@@ -21,6 +24,8 @@ type Image struct {
 	// snapshot is nil after Close.
 	snapshot *pebble.Snapshot
 	overlay  overlay
+	// tombstones are the range tombstones of the one namespace that is read. Those of the store may be earlier or later.
+	tombstones atomic.Pointer[partition.RangeTombstones]
 }
 
 // Overlaid is a record that takes the place of the stored one in an image.
@@ -59,6 +64,16 @@ func (im *Image) Overlay(records ...Overlaid) {
 	im.overlay = append(im.overlay, records...)
 }
 
+// SetRangeTombstones makes reads skip the stored rows that they delete.
+func (im *Image) SetRangeTombstones(all partition.RangeTombstones) { im.tombstones.Store(&all) }
+
+func (im *Image) rangeTombstones(Place) partition.RangeTombstones {
+	if all := im.tombstones.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
 func (im *Image) iterator(options *pebble.IterOptions) (*pebble.Iterator, overlay, error) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
@@ -75,7 +90,7 @@ func (im *Image) Snapshot() (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Snapshot{engine: &im.store.engine, base: base, overlay: overlay, task: im.store.cfg.Background.Begin()}, nil
+	return &Snapshot{engine: &im.store.engine, base: base, overlay: overlay, tombstones: im.rangeTombstones, task: im.store.cfg.Background.Begin()}, nil
 }
 
 // ScanFew is Store.ScanFew for the image. The vnodes are in order.
@@ -95,7 +110,8 @@ func (im *Image) ScanRange(r Range, visit func(key, rec []byte) bool) error {
 	}
 	defer it.Close()
 	m := overlay.merger([]uint32{r.Vnode}, r.Start, r.End, r.Reverse, func(_ uint32, key, rec []byte) bool { return visit(key, rec) })
-	return m.end(im.store.walk(it, r.Reverse, func(key, rec []byte) bool { return m.visit(r.Vnode, key, rec) }))
+	stored := skipCleared(im.rangeTombstones(r.Place), func(key, rec []byte) bool { return m.visit(r.Vnode, key, rec) })
+	return m.end(im.store.walk(it, r.Reverse, stored))
 }
 
 // Get returns the stored record of a key, or nil. It ignores the overlay.

@@ -133,7 +133,7 @@ func (i *Ingest) ingest(ctx context.Context) error {
 		s.Trees.touch(i.place, k[placeKeyLen:])
 	}
 	s.heads.Delete(i.place)
-	s.Sizes.places.Delete(i.place)
+	s.forgetCounts(i.place)
 	return nil
 }
 

@@ -3,7 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -53,26 +52,13 @@ type tally struct{ bytes, expiresAt int64 }
 var emptyTally = tally{expiresAt: math.MaxInt64}
 
 // add counts a record, or with the sign -1 takes it off, if it is a value that is live at a time.
-func (t *tally) add(sign int64, v valueSize, asOf int64) {
+func (t *tally) add(sign int64, v outline, asOf int64) {
 	if v.expiresAt != 0 && v.expiresAt <= asOf {
 		return
 	}
 	if t.bytes += sign * v.bytes; sign > 0 && v.expiresAt != 0 {
 		t.expiresAt = min(t.expiresAt, v.expiresAt)
 	}
-}
-
-// valueSize is what counts of a record. It has no bytes unless that is a value.
-type valueSize struct {
-	version          record.Version
-	bytes, expiresAt int64
-}
-
-func sizeOf(key []byte, rec *record.Record) valueSize {
-	if rec.Kind != record.Value {
-		return valueSize{version: rec.Version}
-	}
-	return valueSize{rec.Version, int64(len(key) + len(rec.Payload)), rec.ExpiresAt}
 }
 
 // isData reports whether a key is that of a user's record or of a page. Heads and redo logs only repeat these.
@@ -139,31 +125,16 @@ func (z *LiveSizes) rule(namespace uint32) (rule partition.Rule, tracked bool) {
 	return rule, tracked
 }
 
-// note counts a write that was added to the batch of a commit.
-// REQUIRES: the latch of key is held until the batch is visible.
-func (z *LiveSizes) note(c *Commit, key storeKey, w *Write) {
+// counts reports whether a write may change a count.
+func (z *LiveSizes) counts(w *Write) bool {
 	rule, tracked := z.rule(w.Namespace)
-	if !tracked || !isData(rule, w.Key) {
-		return
-	}
-	defer z.noteChange(w.Namespace)
-	was, inBatch := c.sizes[string(key.bytes)]
-	if !inBatch {
-		var err error
-		if was, err = z.stored(key.bytes); err != nil { // the write must not fail for this
-			z.places.Delete(w.Place())
-			return
-		}
-	}
-	is := sizeOf(w.Key, &w.Decoded)
-	if is.version.Compare(was.version) <= 0 {
-		return
-	}
-	if c.sizes == nil {
-		c.sizes = map[string]valueSize{}
-	}
-	c.sizes[string(key.bytes)] = is
-	l := z.entry(w.Place())
+	return tracked && isData(rule, w.Key)
+}
+
+// note counts the change of a record.
+func (z *LiveSizes) note(p Place, was, is outline) {
+	defer z.noteChange(p.Namespace)
+	l := z.entry(p)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, t := range []*tally{&l.all, &l.recent} {
@@ -172,17 +143,6 @@ func (z *LiveSizes) note(c *Commit, key storeKey, w *Write) {
 		}
 		t.add(1, is, l.asOf)
 	}
-}
-
-func (z *LiveSizes) stored(key []byte) (valueSize, error) {
-	encoded, closer, err := z.store.db.Get(key)
-	if err == pebble.ErrNotFound {
-		return valueSize{}, nil
-	} else if err != nil {
-		return valueSize{}, err
-	}
-	rec, err := record.Decode(encoded)
-	return sizeOf(key[placeKeyLen:], &rec), errors.Join(err, closer.Close())
 }
 
 // Measure counts a place as of a time, in milliseconds since 1970. It visits the values that it has there, in order and as they were
@@ -211,6 +171,7 @@ func (z *LiveSizes) Measure(ctx context.Context, p Place, nowMillis int64, visit
 		return readError(err)
 	}
 	defer it.Close()
+	tombstones := s.RangeTombstones(p)
 	task, found := s.cfg.Background.Begin(), emptyTally
 	defer task.End()
 	for valid := it.First(); valid && err == nil; valid = it.Next() {
@@ -222,8 +183,8 @@ func (z *LiveSizes) Measure(ctx context.Context, p Place, nowMillis int64, visit
 		if task.Step(len(encoded)); failure == nil {
 			rec, failure = record.Decode(encoded)
 		}
-		if err = cmp.Or(s.valueError(failure), ctx.Err()); err == nil && rec.Kind == record.Value {
-			found.add(1, sizeOf(key, &rec), nowMillis)
+		if err = cmp.Or(s.valueError(failure), ctx.Err()); err == nil && rec.Kind == record.Value && !tombstones.Deletes(key, encoded) {
+			found.add(1, outlineOf(key, &rec), nowMillis)
 			err = visit(key, &rec)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 // visit visits what is left, in key order, until f returns false.
 func (m *vnodeMerger) visit(task *background.Task, f func(vnode uint32, key, rec []byte) bool) error {
-	for m.Len() > 0 {
+	for ; m.Len() > 0; m.visited++ {
 		c := m.cursors[0]
 		if value := c.value; value != nil {
 			if task.Step(len(value)); !f(c.vnode, c.key, value) {
@@ -133,6 +133,8 @@ func (c *cursor) park() {
 // vnodeMerger visits the records of several vnodes in key order. It is a heap of cursors, the smallest
 // key first.
 type vnodeMerger struct {
+	// visited is about how many records visit has passed on.
+	visited uint64
 	base    *pebble.Iterator
 	cursors []*cursor
 	// keptBytes is the sum of those of the cursors.

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/sys/background"
 )
@@ -59,6 +60,9 @@ func (s *Store) read(namespace, vnode uint32, key []byte, headerOnly bool) ([]by
 	if failed := s.failure(); failed != nil {
 		return nil, failed
 	}
+	if err == nil && s.RangeTombstones(Place{namespace, vnode}).Deletes(key, value) {
+		return nil, ErrNotFound
+	}
 	return value, err
 }
 
@@ -78,7 +82,7 @@ func (s *Store) readCached(namespace, vnode uint32, key []byte, headerOnly bool)
 	k := newStoreKey(appendRecordKey(scratch[:0], namespace, vnode, key))
 	s.latches.unread.read(namespace)
 	rec, unsynced := s.cached(s.latches.at(k), k, headerOnly)
-	if rec == nil || unsynced != nil || s.failure() != nil {
+	if rec == nil || unsynced != nil || s.failure() != nil || s.RangeTombstones(Place{namespace, vnode}).Deletes(key, rec) {
 		return nil
 	}
 	s.reads.cached.Add(1)
@@ -103,6 +107,9 @@ func (s *Store) Peek(namespace, vnode uint32, key []byte) (record.Record, error)
 // Reads returns how many reads of a key were answered from the cache of records, and how
 // many from the store.
 func (s *Store) Reads() (cached, stored uint64) { return s.reads.cached.Load(), s.reads.stored.Load() }
+
+// Scanned returns how many records scans have visited. Those of background jobs that read whole places do not count.
+func (s *Store) Scanned() uint64 { return s.scanned.Load() }
 
 // cached returns a record from the cache, and the commit that must be on disk before the record may be
 // part of a reply. It returns nothing while a writer holds the latch, since that may wait for the disk.
@@ -210,7 +217,7 @@ func (s *Store) ScanRange(r Range, visit func(key, rec []byte) bool) error {
 			return err
 		}
 	}
-	return s.walk(it, r.Reverse, visit)
+	return s.walk(it, r.Reverse, skipCleared(s.RangeTombstones(r.Place), visit))
 }
 
 // walk visits the records of an iterator over one place, until visit returns false.
@@ -219,7 +226,10 @@ func (s *Store) walk(it *pebble.Iterator, reverse bool, visit func(key, rec []by
 	if reverse {
 		first, next = (*pebble.Iterator).Last, (*pebble.Iterator).Prev
 	}
+	visited := uint64(0)
+	defer func() { s.scanned.Add(visited) }()
 	for valid := first(it); valid; valid = next(it) {
+		visited++
 		if value, err := it.ValueAndErr(); err != nil || !visit(it.Key()[placeKeyLen:], value) {
 			return s.valueError(err)
 		}
@@ -239,6 +249,7 @@ func (s *Store) Seek(p Place, keys [][]byte, visit func(key, rec []byte) bool) e
 		return readError(err)
 	}
 	defer it.Close()
+	visit = skipCleared(s.RangeTombstones(p), visit)
 	var sought []byte
 	for valid := it.First(); valid && len(keys) > 0; {
 		switch order := bytes.Compare(it.Key()[placeKeyLen:], keys[0]); {
@@ -264,6 +275,8 @@ type Snapshot struct {
 	task   background.Task
 	// overlay is that of an Image.
 	overlay overlay
+	// tombstones returns the range tombstones of a place.
+	tombstones func(Place) partition.RangeTombstones
 }
 
 // Snapshot returns the store as it is, once all of that is on disk. Close must be called.
@@ -276,7 +289,7 @@ func (s *Store) Snapshot() (*Snapshot, error) {
 		base.Close()
 		return nil, err
 	}
-	return &Snapshot{engine: &s.engine, base: base, task: s.cfg.Background.Begin()}, nil
+	return &Snapshot{engine: &s.engine, base: base, tombstones: s.RangeTombstones, task: s.cfg.Background.Begin()}, nil
 }
 
 // Close ends the use of a snapshot.
@@ -306,11 +319,22 @@ func (s *Snapshot) scan(namespace uint32, vnodes []uint32, start, end []byte, ex
 		s.task.Step(blockBytes / 4) // hundreds of seeks take as long as the rest of a page
 	}
 	heap.Init(m)
+	defer func() { s.engine.scanned.Add(m.visited) }()
 	if len(s.overlay) == 0 {
-		return s.engine.valueError(m.visit(&s.task, visit))
+		return s.engine.valueError(m.visit(&s.task, s.skipCleared(namespace, vnodes, visit)))
 	}
 	overlaid := s.overlay.merger(vnodes, start, end, false, visit)
-	return overlaid.end(s.engine.valueError(m.visit(&s.task, overlaid.visit)))
+	return overlaid.end(s.engine.valueError(m.visit(&s.task, s.skipCleared(namespace, vnodes, overlaid.visit))))
+}
+
+// skipCleared wraps the visitor of the records of some vnodes. Only one vnode of a namespace can have range tombstones.
+func (s *Snapshot) skipCleared(namespace uint32, vnodes []uint32, visit func(vnode uint32, key, rec []byte) bool) func(vnode uint32, key, rec []byte) bool {
+	for _, v := range vnodes {
+		if all := s.tombstones(Place{namespace, v}); all != nil {
+			return func(vnode uint32, key, rec []byte) bool { return all.Deletes(key, rec) || visit(vnode, key, rec) }
+		}
+	}
+	return visit
 }
 
 // ScanVnodes is Scan in the order of vnodes, and of keys within each, which is cheaper

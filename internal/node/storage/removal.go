@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/kvasirdb/kvasir/internal/core/census"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
@@ -159,6 +160,8 @@ func (s *Store) removeLatched(p Place, keys [][]byte) (int, error) {
 	}
 	b := s.db.NewBatch()
 	defer b.Close()
+	s.Census.changing.RLock()
+	defer s.Census.changing.RUnlock()
 	s.latches.lock(&set)
 	defer s.latches.unlock(&set)
 	certificate := s.GC.State(p).Certificate
@@ -179,6 +182,9 @@ func (s *Store) removeLatched(p Place, keys [][]byte) (int, error) {
 		}
 		if err := b.Delete(k, nil); err != nil {
 			return 0, err
+		}
+		if key := k[placeKeyLen:]; s.Census.counts(p, key) && !s.RangeTombstones(p).Deletes(key, value) {
+			s.Census.note(p, key, census.RowOf(key, &rec), census.Row{})
 		}
 		// The cache forgets the record before it is gone, and cannot learn it again while the latch is held.
 		s.latches.of(k).drop(k)

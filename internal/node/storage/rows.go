@@ -133,7 +133,7 @@ type RowQuery struct {
 	Vnodes []uint32
 	// Only keys in [Start, End) are selected. An empty End means no end.
 	Start, End []byte
-	// Locks also selects those of partitions, which tell a watch where large programs begin and end.
+	// Locks also selects those of partitions, which tell a watch where large programs begin and end, and their range tombstones.
 	Locks bool
 	// Only times in (After, Until] are selected.
 	After, Until hlc.Timestamp
@@ -143,7 +143,7 @@ type RowQuery struct {
 }
 
 func (q *RowQuery) selects(key []byte) bool {
-	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0) || q.Locks && partition.IsLock(key)
+	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0) || q.Locks && (partition.IsLock(key) || partition.IsTombstonesKey(key))
 }
 
 // shaped returns a row as the query wants it.

@@ -107,6 +107,8 @@ type Store struct {
 	Trees MerkleTrees
 	// Sizes counts what the namespaces with a size limit have.
 	Sizes LiveSizes
+	// Census counts the keys of the namespaces that are one partition.
+	Census Censuses
 	// GC keeps the promises and GC certificates under which dead records are removed.
 	GC GC
 	// Pending lists the keys whose last writes may not be complete.
@@ -205,10 +207,13 @@ func newStore(cfg Config) *Store {
 	s.GC.applies.waiting = newChanMutex()
 	s.GC.applies.current.Store(newCohort())
 	s.Sizes.store, s.Trees.sizes = s, &s.Sizes
+	s.Census.store, s.Census.wake = s, make(chan struct{}, 1)
+	s.Census.places.Store(&map[Place]*placeCensus{})
 	s.Logs.store, s.Logs.writing = s, newChanMutex()
 	s.Quarantines.engine, s.Pending.engine = e, e
 	r := &s.BitRot
 	r.engine, r.latches, r.trees, r.gc, r.quarantines = e, s.latches, &s.Trees, &s.GC, &s.Quarantines
+	r.census = &s.Census
 	r.logs, e.readFailed = &s.Logs, r.reportBlobDamage
 	r.damaged, r.attention = make(chan struct{}), make(chan struct{}, 1)
 	r.checking = newChanMutex()
@@ -272,7 +277,7 @@ func (s *Store) load() error {
 	if !mutant.On("latest-after-restart") {
 		s.latches.raise(newest)
 	}
-	err = errors.Join(s.dropIngests(), s.Hints.load(), s.Dirty.load(), s.GC.load(), s.Logs.load(), s.Quarantines.load(), s.Pending.load())
+	err = errors.Join(s.dropIngests(), s.Hints.load(), s.Dirty.load(), s.GC.load(), s.Logs.load(), s.Quarantines.load(), s.Pending.load(), s.loadRangeTombstones())
 	if len(s.Quarantines.List()) > 0 {
 		chans.Signal(s.BitRot.attention)
 	}

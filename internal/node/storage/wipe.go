@@ -99,7 +99,7 @@ func (s *Store) DropNamespace(namespace uint32) error {
 // deleteRanges removes all records of some ranges, which cover some places, as one commit with what is
 // in b.
 func (s *Store) deleteRanges(b *pebble.Batch, ranges []keyRange, covered func(Place) bool) error {
-	var err error
+	err := s.dropRangeTombstones(b, covered)
 	for _, r := range ranges {
 		err = errors.Join(err, b.DeleteRange([]byte(r.lower), []byte(r.upper), nil))
 	}
@@ -113,5 +113,6 @@ func (s *Store) deleteRanges(b *pebble.Batch, ranges []keyRange, covered func(Pl
 		s.Disk.deleted.note(r)
 	}
 	s.Trees.forget(covered)
+	s.Census.forget(covered)
 	return nil
 }

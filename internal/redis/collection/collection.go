@@ -206,9 +206,9 @@ func (c *Collection) entries(tree, from, to int, reverse bool) iter.Seq2[[]byte,
 	}
 }
 
-// Copy returns a copy for another key, in O(n).
-func (c *Collection) Copy(key []byte) *Collection {
-	out := c.space.New(key, c.Type)
+// Copy returns a copy for another key, which may be in another database, in O(n).
+func (c *Collection) Copy(to *Space, key []byte) *Collection {
+	out := to.New(key, c.Type)
 	out.numbers = c.numbers
 	for i := range c.trees {
 		out.trees[i].Load(func(yield func(key, value []byte) bool) {
@@ -238,11 +238,12 @@ func (c *Collection) SizeBytes() (size int) {
 }
 
 // Move is Copy for a caller that deletes the old key. Within a partition, it takes O(1).
-func (c *Collection) Move(key []byte) *Collection {
-	if _, together := c.space.Rule.OfAll(c.space.Database.StoredAll([][]byte{c.key, key})); !together {
-		return c.Copy(key)
+func (c *Collection) Move(to *Space, key []byte) *Collection {
+	if _, together := c.space.Rule.OfAll([][]byte{c.storedKey(), to.Database.Stored(key)}); !together {
+		return c.Copy(to, key)
 	}
-	if c.key = key; c.Paged() {
+	c.space, c.key = to, key
+	if c.Paged() {
 		c.pages.Write(partition.OwnerPage, bytes.Clone(c.storedKey()))
 	}
 	return c

@@ -93,8 +93,8 @@ func (c *call) checkSize(size int) {
 	}
 }
 
-// stored returns the key of the namespace for one of the program's database.
-func (c *call) stored(key []byte) []byte { return c.program.Database.Stored(key) }
+// stored returns the key of the namespace for one of the call's database.
+func (c *call) stored(key []byte) []byte { return c.space.Database.Stored(key) }
 
 func (c *call) get(key []byte) Row {
 	row := c.row(c.stored(key))

@@ -36,6 +36,9 @@ const (
 	Blocks
 	// AllKeys: it uses keys that it does not name.
 	AllKeys
+	// Counts: a Keyspace serves it without a scan. Flushes: it deletes all keys of a database.
+	Counts
+	Flushes
 	// Script: it runs one.
 	Script
 

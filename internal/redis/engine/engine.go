@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/script"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 )
@@ -62,6 +63,8 @@ type Range struct {
 	Limit         int
 	// Values is set if the caller needs them.
 	Values bool
+	// Interrupted, unless it is nil, lets a scan end early among many deleted keys. It then gets the last key that the scan has covered.
+	Interrupted func(last []byte)
 }
 
 // Env is what a program runs in.
@@ -82,6 +85,10 @@ type Env struct {
 	Receivers func(ctx context.Context, namespace string, channel []byte) int
 	// Interest is set at the node that runs the rounds of the keys. Only that node knows whether somebody waits for them.
 	Interest *waiting.Interest
+	// Keyspace is nil outside the rounds of a namespace that is one partition.
+	Keyspace Keyspace
+	// HasDatabase reports whether SELECT of a number gives a database of a namespace, and not another namespace.
+	HasDatabase func(namespace string, n database.Number) bool
 	// Session is nil where the client is connected to another node.
 	Session Session
 }
@@ -150,6 +157,9 @@ func Execute(ctx context.Context, p *Program, rows Rows, env *Env) (Result, erro
 
 func (x *execution) runProgram() (err error) {
 	p, reply := x.program, &x.result.Reply
+	if p.Counts {
+		return x.replyWithCounts()
+	}
 	if p.Probes {
 		*reply = []byte{blockedMark}
 	}

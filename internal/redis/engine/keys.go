@@ -24,7 +24,7 @@ func rename(c *call) any {
 	require(c.exists(from), errNoKey)
 	moves := !bytes.Equal(from, to) && !(ifAbsent && c.exists(to))
 	if moves {
-		c.transfer(from, to, (*collection.Collection).Move, "rename_to")
+		c.transfer(from, c.get(from), c, to, (*collection.Collection).Move, "rename_to")
 		c.put(from, nil, Never)
 		if c.Events && c.Rule.Groups() {
 			key, note := collection.RenameNote(c.Rule, c.stored(from), c.stored(to))
@@ -37,25 +37,11 @@ func rename(c *call) any {
 	return OK
 }
 
-func copyKey(c *call) any {
-	from, to, replaces := c.args[1], c.args[2], false
-	for w := words(c.args[3:]); len(w) > 0; replaces = true {
-		require(!w.has("db", 1), "ERR COPY stays within a database: leave out DB, or use kvctl export and import")
-		require(w.has("replace", 0), ErrSyntax)
-	}
-	require(!bytes.Equal(from, to), "ERR source and destination objects are the same")
-	if !c.exists(from) || !replaces && c.exists(to) {
-		return false
-	}
-	c.transfer(from, to, (*collection.Collection).Copy, "copy_to")
-	return true
-}
-
-// transfer gives a key the value and the expiry of another.
-func (c *call) transfer(from, to []byte, how func(*collection.Collection, []byte) *collection.Collection, event string) {
-	if row := c.get(from); c.isCollection(row.Value) {
-		c.saveUntil(how(c.space.Open(from, row.Value), to), event, row.expiry())
+// transfer gives a key in the database of a target the row of a key of this call, which may have no value.
+func (c *call) transfer(from []byte, row Row, target *call, to []byte, how func(*collection.Collection, *collection.Space, []byte) *collection.Collection, event string) {
+	if c.isCollection(row.Value) {
+		target.saveUntil(how(c.space.Open(from, row.Value), &target.space, to), event, row.expiry())
 	} else {
-		c.put(to, row.Value, row.expiry())
+		target.put(to, row.Value, row.expiry())
 	}
 }

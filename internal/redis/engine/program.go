@@ -28,6 +28,10 @@ type Program struct {
 	Impatient bool
 	// Probes makes a program without commands reply with the states of its watched keys: see Result.States.
 	Probes bool
+	// Counts makes a program without commands reply with the numbers of keys: see Result.KeyCounts.
+	Counts bool
+	// IsAway is set if the client has selected another namespace than its home, and so cannot select the other databases of that.
+	IsAway bool
 }
 
 // Watch is a stored key as it was at WATCH. Only whether there was a value counts, not its bytes.
@@ -70,6 +74,7 @@ func (p *Program) Footprint() Footprint {
 		} else {
 			f.Read = append(f.Read, p.Database.StoredAll(cmd.Keys(args))...)
 		}
+		f.Read = append(f.Read, otherKeys(cmd, args)...)
 		for _, a := range args[1:] {
 			f.Bytes += len(a)
 		}
@@ -119,8 +124,10 @@ const (
 	// flagEscapes is set for a program of database 0 with a marked word, unless the program is database.Verbatim. Older nodes take all keys
 	// verbatim. So they decline the programs that they would misunderstand, and no others.
 	flagEscapes   = 64
+	flagCounts    = 128
 	databaseShift = 8
-	knownFlags    = 2*flagEscapes - 1 | (database.Count-1)<<databaseShift
+	flagAway      = database.Count << databaseShift
+	knownFlags    = 2*flagCounts - 1 | flagAway | (database.Count-1)<<databaseShift
 
 	blockedMark = 0
 )
@@ -149,7 +156,7 @@ func (p *Program) Encode() []byte {
 	}
 	b := binary.AppendUvarint(make([]byte, 0, size), flag(p.RESP3, flagRESP3)|flag(p.Multi, flagMulti)|flag(p.Woken, flagWoken)|
 		flag(p.ShortReply, flagShortReply)|flag(p.Impatient, flagImpatient)|flag(p.Probes, flagProbes)|flag(escapes, flagEscapes)|
-		uint64(p.Database.Index())<<databaseShift)
+		flag(p.Counts, flagCounts)|flag(p.IsAway, flagAway)|uint64(p.Database.Index())<<databaseShift)
 	b = binary.AppendUvarint(b, uint64(len(p.Watches)))
 	for _, w := range p.Watches {
 		b = varint.AppendBytes(b, w.Key)
@@ -175,7 +182,8 @@ func DecodeProgram(b []byte) (_ *Program, ok bool) {
 	in := varint.Reader{Rest: b}
 	flags := in.Number()
 	p := &Program{RESP3: flags&flagRESP3 != 0, Multi: flags&flagMulti != 0, Woken: flags&flagWoken != 0, ShortReply: flags&flagShortReply != 0}
-	p.Impatient, p.Probes, p.Database = flags&flagImpatient != 0, flags&flagProbes != 0, database.Number(flags>>databaseShift)
+	p.Impatient, p.Probes, p.Database = flags&flagImpatient != 0, flags&flagProbes != 0, database.Number(flags>>databaseShift%database.Count)
+	p.Counts, p.IsAway = flags&flagCounts != 0, flags&flagAway != 0
 	for n := in.Number(); n > 0 && !in.Bad; n-- {
 		w := Watch{Key: in.Bytes()}
 		if in.Number() != 0 {

@@ -7,6 +7,7 @@ func addKeys() {
 	add("del unlink", -2, rest, changes|Frees|Plain|KeyByKey, del)
 	add("rename renamenx", 3, two, Writes, rename)
 	add("copy", -3, two, Writes, copyKey)
+	add("move", 3, one, Writes, move)
 	add("dump", 2, one, 0, dump)
 	add("restore", -4, one, Writes, restore)
 	add("checkpoint", 4, one, Writes|NoScript, checkpoint)
@@ -17,7 +18,8 @@ func addKeys() {
 	const scans = reads | Cluster | AllKeys
 	add("scan", -2, none, scans, scan)
 	add("keys", 2, none, scans, keys)
-	add("dbsize", 1, none, scans, dbsize)
-	add("randomkey", 1, none, scans, randomkey)
-	add("flushdb flushall", -1, none, Plain|Connection|NoScript|Cluster|AllKeys|Writes, bySession)
+	add("dbsize", 1, none, scans|Counts, dbsize)
+	add("randomkey", 1, none, scans|Counts, randomkey)
+	add("flushdb flushall", -1, none, Plain|Cluster|AllKeys|Writes|Frees|Flushes, flush)
+	add("swapdb", 3, none, Cluster|AllKeys|Writes, swapdb)
 }

@@ -28,6 +28,7 @@ const (
 	Recoveries  Feature = "recoveries"
 	Reports     Feature = "reports"
 	Snapshots   Feature = "snapshots"
+	Flushes     Feature = "flushes"
 )
 
 // entry is a feature in the draw.
@@ -61,6 +62,7 @@ func entries() []entry {
 		{feature: Recoveries, percent: 30, operate: (*run).recoverOrchestrators, every: 60 * time.Second},
 		{feature: Reports, percent: 15},
 		{feature: Snapshots, percent: 60, operate: (*run).readWholeStates, every: 5 * time.Second},
+		{feature: Flushes, percent: 35},
 	}
 }
 

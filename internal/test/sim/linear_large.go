@@ -191,6 +191,6 @@ func leftByPrograms(rule partition.Rule, encoded map[string][]byte) (left string
 
 func readPages(s *collection.Space, key string, value []byte) (err error) {
 	defer collection.Catch(&err)
-	s.Open([]byte(key), value).Copy([]byte(key))
+	s.Open([]byte(key), value).Copy(s, []byte(key))
 	return nil
 }

@@ -22,7 +22,7 @@ import (
 // those of make sim. Some bugs need a situation that is rare among all faults.
 type plantedBug struct{ name, what, faults string }
 
-var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, snapshotBugs, conversionBugs, promotionBugs, evictionBugs)
+var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, snapshotBugs, conversionBugs, promotionBugs, evictionBugs, flushBugs)
 
 // reachedBy reports whether a seed runs the code that has the bug.
 func (b plantedBug) reachedBy(seed uint64) bool {
@@ -42,6 +42,8 @@ func (b plantedBug) reachedBy(seed uint64) bool {
 		return cfg.Has(sim.Promotions)
 	case slices.Contains(evictionBugs, b):
 		return cfg.Has(sim.Eviction)
+	case slices.Contains(flushBugs, b):
+		return cfg.Has(sim.Flushes)
 	}
 	return true
 }
@@ -129,6 +131,18 @@ var promotionBugs = []plantedBug{
 
 var evictionBugs = []plantedBug{
 	{"overwrite-counted-twice", "the size of a namespace keeps the values that were replaced", ""},
+}
+
+var flushBugs = []plantedBug{
+	{"carried-rows-not-cleared", "a flush spares the rows that its head carries", ""},
+	{"cache-outlives-clearing", "a proposer keeps the rows that it has cleared", ""},
+	{"stored-tombstones-ignored", "a read believes a replica that has missed a flush", ""},
+	{"watch-ignores-clearing", "a watch passes a flush without a new list", ""},
+	{"copier-ignores-clearing", "a standby keeps the keys that were flushed", ""},
+	{"backup-ignores-clearing", "a backup keeps the keys that were flushed during its scan or its archive", ""},
+	{"recent-rows-counted-twice", "DBSIZE counts a key both in the head and among the stored rows", ""},
+	{"census-of-one-replica", "DBSIZE believes one replica", ""},
+	{"expired-keys-counted", "DBSIZE counts keys that have expired", ""},
 }
 
 var backupBugs = []plantedBug{
@@ -268,6 +282,11 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"redo-ends-early", "a redo log is not rolled forward to its end", "workspace", "TestLargeProgramModel"},
 	{"redo-not-noted", "a large program runs again when it is repeated", "workspace", "TestLargeProgramModel"},
 	{"stale-name-counts", "a member of a sorted set keeps its score after its range was cut off", "collection", "TestCutRanges"},
+	// These break rules of internal/core/partition/CLEARING.md.
+	{"carried-tombstones-ignored", "a flush counts only once its range tombstones are stored", "partition", "TestModel"},
+	{"range-tombstones-forgotten", "a replica forgets a flush at a restart", "regions", "TestAReplicaMissesAFlush"},
+	{"ingested-tombstones-ignored", "a new replica keeps the rows that a source has failed to flush", "regions", "TestANewReplicaGetsAFlush"},
+	{"snapshot-without-tombstones", "a snapshot believes a replica that has missed a flush", "regions", "TestAReplicaMissesAFlush"},
 	// These break rules of internal/core/space/DESIGN.md.
 	{"moves-ignore-space", "the leader begins moves that do not fit", "sim", "TestAReplacementWaitsForDiskSpace"},
 	{"fill-takes-the-reserve", "a node is filled until it refuses the writes of clients", "sim", "TestAnAbortEndsOnFullDisks"},

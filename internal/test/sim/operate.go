@@ -63,7 +63,7 @@ type freeze struct{ site *site }
 
 // freezeTenant makes a tenant read-only for a while.
 func (r *run) freezeTenant(rng *rand.Rand) {
-	t := r.tenants.pick(rng, shop, cache, mail)
+	t := r.tenants.pick(rng, shop, cache, scratch, mail)
 	at := t.primary.Load()
 	if _, ok := at.kvctl("namespace set %s --read-only", t.name); ok {
 		t.frozen.Store(&freeze{at})
@@ -83,5 +83,5 @@ func (r *run) changeTenantN(rng *rand.Rand) {
 	if r.fleet != nil {
 		most = loopsMin
 	}
-	r.faults.changeN(ctx, r.control(), t, t.Namespace(r.tenants.pick(rng, shop, cache, mail).name), 3+rng.IntN(most-2))
+	r.faults.changeN(ctx, r.control(), t, t.Namespace(r.tenants.pick(rng, shop, cache, scratch, mail).name), 3+rng.IntN(most-2))
 }

@@ -36,7 +36,7 @@ func (s *savedPoint) records() iter.Seq2[backup.Record, error] {
 
 // backUpTenant makes a backup of a tenant, and judges it. It may go on to archive the changes, and judge one of their moments.
 func (r *run) backUpTenant(rng *rand.Rand) {
-	t := r.tenants.pick(rng, shop, cache, mail)
+	t := r.tenants.pick(rng, shop, cache, scratch, mail)
 	at, metPrimary := t.primary.Load(), t.beginRead()
 	end := r.timeline.begin(Backups)
 	saved, err := t.save(rng, at)

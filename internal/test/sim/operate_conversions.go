@@ -23,7 +23,7 @@ func isConverted(t *topology.Topology, name string) bool {
 // convert gives a tenant another kind, and waits for that. A conditional namespace never becomes plain again, so new shops take the
 // place of some that were converted.
 func (r *run) convert(rng *rand.Rand) {
-	t := r.tenants.pick(rng, shop, oneOf(rng, shop, cache))
+	t := r.tenants.pick(rng, shop, oneOf(rng, shop, cache, scratch))
 	at, before := t.primary.Load(), t.namespace()
 	rule := oneOf(rng, partitionRules...)
 	if !before.Conditional && rng.IntN(3) == 0 {

@@ -15,7 +15,7 @@ import (
 
 // readWholeStates reads a conditional tenant in the ways that have to show whole transactions.
 func (r *run) readWholeStates(rng *rand.Rand) {
-	t := r.tenants.pick(rng, shop, cache)
+	t := r.tenants.pick(rng, shop, cache, scratch)
 	if t.paired.Load() {
 		t.readStandby(rng)
 	} else if t.mirror != nil {

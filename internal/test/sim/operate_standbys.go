@@ -26,7 +26,7 @@ func (r *run) withPair(rng *rand.Rand, do func(*pair)) {
 	}
 	defer r.pairBusy.Store(false)
 	if r.pair == nil {
-		t := r.tenants.pick(rng, shop, cache)
+		t := r.tenants.pick(rng, shop, cache, scratch)
 		t.paired.Store(true)
 		r.pair = &pair{tenant: t, from: r.home(), to: r.sites[1], renewed: time.Now()}
 		if !r.home().insist("standby add away -n %s --wait=false --yes", t.name) {

@@ -52,11 +52,13 @@ const (
 	shop purpose = "shop"
 	// cache evicts records, so it has no accounts and no lists.
 	cache purpose = "cache"
+	// scratch is flushed from time to time, so it has no accounts and no lists either.
+	scratch purpose = "scratch"
 	// mail is plain, and linked between all sites.
 	mail purpose = "mail"
 )
 
-var tenantName = regexp.MustCompile(`^(shop|cache|mail)\d+$`)
+var tenantName = regexp.MustCompile(`^(shop|cache|scratch|mail)\d+$`)
 
 func isTenant(namespace string) bool { return tenantName.MatchString(namespace) }
 
@@ -91,6 +93,9 @@ func (r *run) startTenants() {
 	if r.cfg.Has(Eviction) {
 		r.openTenant(rng, cache)
 	}
+	if r.cfg.Has(Flushes) {
+		r.openTenant(rng, scratch)
+	}
 	if r.cfg.Has(Links) {
 		r.openTenant(rng, mail)
 	}
@@ -104,6 +109,9 @@ func (r *run) openTenant(rng *rand.Rand, p purpose) bool {
 	flags := "--n 3 --partition " + oneOf(rng, partitionRules...)
 	if p != mail && rng.IntN(5) < 2 {
 		flags += " --conditional"
+	}
+	if p == scratch && rng.IntN(4) > 0 {
+		flags = "--n 3 --partition none --conditional"
 	}
 	hasFeed := p == mail || rng.IntN(3) > 0
 	if hasFeed {

@@ -28,6 +28,10 @@ func (t *tenant) startClients(rng *rand.Rand) {
 			t.startRival(fork(), s)
 		}
 	}
+	if t.purpose == scratch || (t.purpose == cache && t.r.cfg.Has(Flushes)) {
+		t.startFlusher(fork())
+		t.startCounter(fork())
+	}
 	if t.purpose != shop {
 		return
 	}

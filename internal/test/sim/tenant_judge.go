@@ -46,7 +46,7 @@ func (t *tenant) judgeKeys(where string, found state, s span, keys []string) {
 
 // keysWrittenAt returns the keys that have one writer, which uses a site or the primary.
 func (t *tenant) keysWrittenAt(at *site) []string {
-	keys := t.ledger.keys(publishedKey)
+	keys := append(t.ledger.keys(publishedKey), t.ledger.keys(bulkPart)...)
 	for i := range scribes {
 		if t.purpose != mail || t.r.sites[i%len(t.r.sites)] == at {
 			keys = append(keys, t.ledger.keys(fmt.Sprint(notePart, i))...)

@@ -31,6 +31,9 @@ type write struct {
 	fenced bool
 }
 
+// allKeys is the key under which the ledger has flushes.
+const allKeys = "*"
+
 // span is some time in which a state was read.
 type span struct{ from, to time.Time }
 
@@ -69,18 +72,28 @@ func (w *write) mayBeDoneBy(t time.Time) bool { return w.outcome != Failed && !w
 func (l *ledger) possible(key string, s span) (values []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	replaced := false // by a write that was acknowledged before the span
+	flushes := l.writes[allKeys]
+	var replacing *write // the last write that was acknowledged before the span
 	for _, w := range slices.Backward(l.writes[key]) {
 		mayComeLate := w.outcome == Unknown && !w.fenced
-		if w.mayBeDoneBy(s.to) && (!replaced || mayComeLate) {
+		isFlushed := slices.ContainsFunc(flushes, func(flush *write) bool { return flush.isDoneBy(s.from) && w.precedes(flush) })
+		if w.mayBeDoneBy(s.to) && (replacing == nil || mayComeLate) && !isFlushed {
 			values = append(values, w.value)
 		}
-		replaced = replaced || w.isDoneBy(s.from)
+		if replacing == nil && w.isDoneBy(s.from) {
+			replacing = w
+		}
 	}
-	if !replaced || l.evicts {
+	mayDelete := func(flush *write) bool { return flush.mayBeDoneBy(s.to) && !flush.precedes(replacing) }
+	if replacing == nil || l.evicts || slices.ContainsFunc(flushes, mayDelete) {
 		values = append(values, "")
 	}
 	return values
+}
+
+// precedes reports whether a write cannot take effect after another one has begun.
+func (w *write) precedes(later *write) bool {
+	return (w.outcome == OK || (w.outcome == Unknown && w.fenced)) && w.ended.Before(later.sent)
 }
 
 // wrong describes a value that a key cannot have had within a span, or returns "".

@@ -24,6 +24,8 @@ var (
 // more than fits into memory.
 type reader struct {
 	cfg Config
+	// tombstones are those that the head carries. Stored rows may lack them.
+	tombstones partition.RangeTombstones
 	// unconfirmed has the times of the rows that were read from this node's replica. corrected has the right ones of those that were stale.
 	unconfirmed                      map[string]hlc.Timestamp
 	corrected                        map[string][]byte
@@ -38,7 +40,7 @@ type reader struct {
 }
 
 func newReader(cfg Config) *reader {
-	return &reader{cfg: cfg, unconfirmed: map[string]hlc.Timestamp{}, corrected: map[string][]byte{}}
+	return &reader{cfg: cfg, tombstones: cfg.Head.RangeTombstones(), unconfirmed: map[string]hlc.Timestamp{}, corrected: map[string][]byte{}}
 }
 
 // again prepares the next run.
@@ -76,7 +78,7 @@ func (r *reader) lookUp(key []byte, expected bool) record.Record {
 }
 
 func (r *reader) decode(row partition.Row) (rec record.Record) {
-	if row.Record != nil && r.err == nil {
+	if row.Record != nil && r.err == nil && !r.tombstones.Deletes(row.Key, row.Record) {
 		rec, r.err = row.Decode()
 	}
 	return rec

@@ -222,9 +222,10 @@ func (w *Workspace) Changes(key []byte) bool {
 func (w *Workspace) Added() iter.Seq[string] { return slices.Values(w.added) }
 
 // ScanKeys is partition.ScanKeys for the program. It reports false if the program has to end.
-func (w *Workspace) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) bool {
-	if err := partition.ScanKeys(q, w.cfg.Store.Majority, w.cfg.Head, w, yield); err != nil {
+func (w *Workspace) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) (stoppedAt []byte, ok bool) {
+	stoppedAt, err := partition.ScanKeys(q, w.cfg.Store.Majority, w.cfg.Head, w, yield)
+	if err != nil {
 		w.err = err
 	}
-	return w.err == nil
+	return stoppedAt, w.err == nil
 }

@@ -34,7 +34,7 @@ type Config struct {
 	Collections bool
 	// Emit gets the events, one at a time. It must neither wait nor call the notifier, because a lock keeps them in order.
 	Emit func(event string, key []byte)
-	// Missed is called after a scan if keys may have expired without an event.
+	// Missed is called if keys may have gone without an event: after a flush of many keys, or a scan that was too late for some expiries.
 	Missed func()
 	// RoomBytes returns how much memory the keys that will expire may take.
 	RoomBytes func() int
@@ -110,7 +110,7 @@ func (f *Notifier) Run(ctx context.Context) error {
 		keys = client.Range{End: collection.NotesEnd()}
 		defer f.endGroup()
 	}
-	for change, err := range f.cfg.Cluster.Watch(ctx, keys, client.Namespace(f.cfg.Namespace), client.NoList(), clientopt.Raw()) {
+	for change, err := range f.cfg.Cluster.Watch(ctx, keys, client.Namespace(f.cfg.Namespace), client.NoList(), clientopt.Raw(), clientopt.RangeTombstones()) {
 		switch {
 		case err != nil:
 			return err
@@ -121,11 +121,29 @@ func (f *Notifier) Run(ctx context.Context) error {
 			helpers.Go(func() { f.repeat(ctx, checkInterval, f.checkDue) })
 		case !change.Late && hlc.Timestamp(change.Timestamp).Time().Before(since):
 			// A young watch that loses a node receives the changes of some seconds before it began.
+		case change.Kind == client.Stored && f.cfg.Collections && partition.IsTombstonesKey(change.Key):
+			f.clear(change)
 		case change.Kind == client.Stored, change.Kind == client.Deleted:
 			f.add(change)
 		}
 	}
 	return errors.New("the watch has ended")
+}
+
+// clear follows a flush of many keys. As in Redis, these have no events.
+func (f *Notifier) clear(c client.Change) {
+	f.mu.Lock()
+	f.emitGroup()
+	if x := f.mu.expiries; x != nil {
+		all := partition.DecodeRangeTombstones(c.Value)
+		for _, e := range x.of {
+			if all.At([]byte(e.key)) == all.Latest() && e.version.Timestamp < c.Version.Timestamp {
+				x.remove(e)
+			}
+		}
+	}
+	f.mu.Unlock()
+	f.cfg.Missed()
 }
 
 // The changes of a transaction come together, but in no order. They wait for groupTime, or until there are maxGroup, because one of them may

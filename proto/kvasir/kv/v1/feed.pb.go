@@ -59,9 +59,12 @@ type WatchRequest struct {
 	// With until_ms: do not wait for the watermark, but name the keys that the logs have now, without
 	// values, versions or order. That includes the key of each write that was acknowledged before the
 	// call, and may include keys that have not changed. A node that cannot do so ignores the field.
-	Peek          bool `protobuf:"varint,21,opt,name=peek,proto3" json:"peek,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Peek bool `protobuf:"varint,21,opt,name=peek,proto3" json:"peek,omitempty"`
+	// For Kvasir's own tools: deliver a FLUSHDB of many keys as one change of a reserved key. Other
+	// watches get a list instead.
+	RangeTombstones bool `protobuf:"varint,23,opt,name=range_tombstones,json=rangeTombstones,proto3" json:"range_tombstones,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
@@ -216,6 +219,13 @@ func (x *WatchRequest) GetLabels() bool {
 func (x *WatchRequest) GetPeek() bool {
 	if x != nil {
 		return x.Peek
+	}
+	return false
+}
+
+func (x *WatchRequest) GetRangeTombstones() bool {
+	if x != nil {
+		return x.RangeTombstones
 	}
 	return false
 }
@@ -722,7 +732,7 @@ var File_kvasir_kv_v1_feed_proto protoreflect.FileDescriptor
 
 const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\n" +
-	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xc5\x03\n" +
+	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xf0\x03\n" +
 	"\fWatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -743,7 +753,8 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\x05epoch\x18\x0e \x01(\x06R\x05epoch\x12\x10\n" +
 	"\x03raw\x18\x0f \x01(\bR\x03raw\x12\x16\n" +
 	"\x06labels\x18\x14 \x01(\bR\x06labels\x12\x12\n" +
-	"\x04peek\x18\x15 \x01(\bR\x04peek\"\xa3\x02\n" +
+	"\x04peek\x18\x15 \x01(\bR\x04peek\x12)\n" +
+	"\x10range_tombstones\x18\x17 \x01(\bR\x0frangeTombstones\"\xa3\x02\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x14\n" +

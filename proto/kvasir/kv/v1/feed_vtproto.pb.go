@@ -50,6 +50,18 @@ func (m *WatchRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.RangeTombstones {
+		i--
+		if m.RangeTombstones {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xb8
+	}
 	if m.UntilNow {
 		i--
 		if m.UntilNow {
@@ -712,6 +724,9 @@ func (m *WatchRequest) SizeVT() (n int) {
 	if m.UntilNow {
 		n += 3
 	}
+	if m.RangeTombstones {
+		n += 3
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -1324,6 +1339,26 @@ func (m *WatchRequest) UnmarshalVTUnsafe(dAtA []byte) error {
 				}
 			}
 			m.UntilNow = bool(v != 0)
+		case 23:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field RangeTombstones", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.RangeTombstones = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

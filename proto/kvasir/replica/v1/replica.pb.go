@@ -130,7 +130,7 @@ func (x Collect_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Collect_Step.Descriptor instead.
 func (Collect_Step) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18, 0}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20, 0}
 }
 
 // Entry is a user key with its record in storage encoding.
@@ -568,14 +568,16 @@ func (x *Read) GetFence() uint64 {
 
 // RowQuery selects rows of a partition: see partition.Query.
 type RowQuery struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keys          [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	Start         []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
-	End           []byte                 `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
-	Reverse       bool                   `protobuf:"varint,4,opt,name=reverse,proto3" json:"reverse,omitempty"`
-	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
-	LimitBytes    uint32                 `protobuf:"varint,6,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
-	KeysOnly      bool                   `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Keys       [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	Start      []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
+	End        []byte                 `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
+	Reverse    bool                   `protobuf:"varint,4,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	Limit      uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	LimitBytes uint32                 `protobuf:"varint,6,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	KeysOnly   bool                   `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	// Return the tallies of all keys except the named ones, instead of rows.
+	Census        bool `protobuf:"varint,8,opt,name=census,proto3" json:"census,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -659,6 +661,13 @@ func (x *RowQuery) GetKeysOnly() bool {
 	return false
 }
 
+func (x *RowQuery) GetCensus() bool {
+	if x != nil {
+		return x.Census
+	}
+	return false
+}
+
 // RowPage is the result of a RowQuery: see partition.Page.
 type RowPage struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -668,7 +677,13 @@ type RowPage struct {
 	// The promise of the vnode before the head was read: see Collect.
 	Promise uint64 `protobuf:"fixed64,4,opt,name=promise,proto3" json:"promise,omitempty"`
 	// Set if the partition has reached its greatest size.
-	Full          bool `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`
+	Full bool `protobuf:"varint,5,opt,name=full,proto3" json:"full,omitempty"`
+	// The latest time of the receiver's range tombstones after it has read the rows, or 0.
+	Cleared uint64 `protobuf:"fixed64,6,opt,name=cleared,proto3" json:"cleared,omitempty"`
+	// Only if skip_head was set: those range tombstones, encoded.
+	RangeTombstones []byte `protobuf:"bytes,7,opt,name=range_tombstones,json=rangeTombstones,proto3" json:"range_tombstones,omitempty"`
+	// Only if the query asks for it, and the receiver has counted its keys.
+	Census        *Census `protobuf:"bytes,8,opt,name=census,proto3" json:"census,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -738,6 +753,159 @@ func (x *RowPage) GetFull() bool {
 	return false
 }
 
+func (x *RowPage) GetCleared() uint64 {
+	if x != nil {
+		return x.Cleared
+	}
+	return 0
+}
+
+func (x *RowPage) GetRangeTombstones() []byte {
+	if x != nil {
+		return x.RangeTombstones
+	}
+	return nil
+}
+
+func (x *RowPage) GetCensus() *Census {
+	if x != nil {
+		return x.Census
+	}
+	return nil
+}
+
+// Census has the tallies of the sections of a partition that have keys: see package census.
+type Census struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Tallies []*Tally               `protobuf:"bytes,1,rep,name=tallies,proto3" json:"tallies,omitempty"`
+	// The time of the latest row.
+	Latest        uint64 `protobuf:"fixed64,2,opt,name=latest,proto3" json:"latest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Census) Reset() {
+	*x = Census{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Census) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Census) ProtoMessage() {}
+
+func (x *Census) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Census.ProtoReflect.Descriptor instead.
+func (*Census) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Census) GetTallies() []*Tally {
+	if x != nil {
+		return x.Tallies
+	}
+	return nil
+}
+
+func (x *Census) GetLatest() uint64 {
+	if x != nil {
+		return x.Latest
+	}
+	return 0
+}
+
+// Tally is a census.Tally.
+type Tally struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first key of the section.
+	Start         []byte `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	Keys          int64  `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	Expiring      int64  `protobuf:"varint,3,opt,name=expiring,proto3" json:"expiring,omitempty"`
+	ExpirySum     int64  `protobuf:"varint,4,opt,name=expiry_sum,json=expirySum,proto3" json:"expiry_sum,omitempty"`
+	Digest        uint64 `protobuf:"fixed64,5,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tally) Reset() {
+	*x = Tally{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tally) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tally) ProtoMessage() {}
+
+func (x *Tally) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tally.ProtoReflect.Descriptor instead.
+func (*Tally) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Tally) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *Tally) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *Tally) GetExpiring() int64 {
+	if x != nil {
+		return x.Expiring
+	}
+	return 0
+}
+
+func (x *Tally) GetExpirySum() int64 {
+	if x != nil {
+		return x.ExpirySum
+	}
+	return 0
+}
+
+func (x *Tally) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
 type ReadResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Found bool                   `protobuf:"varint,1,opt,name=found,proto3" json:"found,omitempty"`
@@ -757,7 +925,7 @@ type ReadResult struct {
 
 func (x *ReadResult) Reset() {
 	*x = ReadResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[6]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -769,7 +937,7 @@ func (x *ReadResult) String() string {
 func (*ReadResult) ProtoMessage() {}
 
 func (x *ReadResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[6]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -782,7 +950,7 @@ func (x *ReadResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadResult.ProtoReflect.Descriptor instead.
 func (*ReadResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReadResult) GetFound() bool {
@@ -865,7 +1033,7 @@ type Propose struct {
 
 func (x *Propose) Reset() {
 	*x = Propose{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[7]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -877,7 +1045,7 @@ func (x *Propose) String() string {
 func (*Propose) ProtoMessage() {}
 
 func (x *Propose) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[7]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -890,7 +1058,7 @@ func (x *Propose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Propose.ProtoReflect.Descriptor instead.
 func (*Propose) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Propose) GetNamespace() uint32 {
@@ -996,7 +1164,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[8]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1176,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[8]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1189,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Transaction) GetId() uint64 {
@@ -1073,7 +1241,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[9]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1085,7 +1253,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[9]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1098,7 +1266,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Change) GetKey() []byte {
@@ -1268,7 +1436,7 @@ type ProposeResult struct {
 
 func (x *ProposeResult) Reset() {
 	*x = ProposeResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[10]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1448,7 @@ func (x *ProposeResult) String() string {
 func (*ProposeResult) ProtoMessage() {}
 
 func (x *ProposeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[10]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1461,7 @@ func (x *ProposeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResult.ProtoReflect.Descriptor instead.
 func (*ProposeResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ProposeResult) GetFailure() *v1.Error {
@@ -1459,7 +1627,7 @@ type Scan struct {
 
 func (x *Scan) Reset() {
 	*x = Scan{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[11]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1639,7 @@ func (x *Scan) String() string {
 func (*Scan) ProtoMessage() {}
 
 func (x *Scan) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[11]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1652,7 @@ func (x *Scan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scan.ProtoReflect.Descriptor instead.
 func (*Scan) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Scan) GetNamespace() uint32 {
@@ -1593,7 +1761,7 @@ type ScanResult struct {
 
 func (x *ScanResult) Reset() {
 	*x = ScanResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +1773,7 @@ func (x *ScanResult) String() string {
 func (*ScanResult) ProtoMessage() {}
 
 func (x *ScanResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +1786,7 @@ func (x *ScanResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResult.ProtoReflect.Descriptor instead.
 func (*ScanResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ScanResult) GetEntries() []*Entry {
@@ -1670,7 +1838,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +1850,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +1863,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Digest) GetNamespace() uint32 {
@@ -1753,7 +1921,7 @@ type DigestNode struct {
 
 func (x *DigestNode) Reset() {
 	*x = DigestNode{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1765,7 +1933,7 @@ func (x *DigestNode) String() string {
 func (*DigestNode) ProtoMessage() {}
 
 func (x *DigestNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1778,7 +1946,7 @@ func (x *DigestNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestNode.ProtoReflect.Descriptor instead.
 func (*DigestNode) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DigestNode) GetStart() []byte {
@@ -1815,7 +1983,7 @@ type DigestResult struct {
 
 func (x *DigestResult) Reset() {
 	*x = DigestResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +1995,7 @@ func (x *DigestResult) String() string {
 func (*DigestResult) ProtoMessage() {}
 
 func (x *DigestResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +2008,7 @@ func (x *DigestResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResult.ProtoReflect.Descriptor instead.
 func (*DigestResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DigestResult) GetNodes() []*DigestNode {
@@ -1886,7 +2054,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +2066,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +2079,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *List) GetNamespace() uint32 {
@@ -1987,7 +2155,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2167,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2180,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListResult) GetEntries() []*Entry {
@@ -2047,7 +2215,7 @@ type Collect struct {
 
 func (x *Collect) Reset() {
 	*x = Collect{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2059,7 +2227,7 @@ func (x *Collect) String() string {
 func (*Collect) ProtoMessage() {}
 
 func (x *Collect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2072,7 +2240,7 @@ func (x *Collect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Collect.ProtoReflect.Descriptor instead.
 func (*Collect) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Collect) GetNamespace() uint32 {
@@ -2138,7 +2306,7 @@ type CollectResult struct {
 
 func (x *CollectResult) Reset() {
 	*x = CollectResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2150,7 +2318,7 @@ func (x *CollectResult) String() string {
 func (*CollectResult) ProtoMessage() {}
 
 func (x *CollectResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2163,7 +2331,7 @@ func (x *CollectResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectResult.ProtoReflect.Descriptor instead.
 func (*CollectResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CollectResult) GetClock() uint64 {
@@ -2257,7 +2425,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2437,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2450,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Changes) GetNamespace() uint32 {
@@ -2401,7 +2569,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +2581,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +2594,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Probe) GetVnode() uint32 {
@@ -2463,7 +2631,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2643,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2656,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Row) GetVnode() uint32 {
@@ -2536,7 +2704,7 @@ type ChangesResult struct {
 
 func (x *ChangesResult) Reset() {
 	*x = ChangesResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2716,7 @@ func (x *ChangesResult) String() string {
 func (*ChangesResult) ProtoMessage() {}
 
 func (x *ChangesResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2729,7 @@ func (x *ChangesResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResult.ProtoReflect.Descriptor instead.
 func (*ChangesResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ChangesResult) GetRows() []*Row {
@@ -2615,7 +2783,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2627,7 +2795,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2640,7 +2808,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Held) GetNamespace() uint32 {
@@ -2671,18 +2839,21 @@ func (x *Held) GetOneVnode() bool {
 	return false
 }
 
-// Cursor asks for the key after which the receiver stopped a SCAN of a client of Redis, and gave the
-// client this cursor.
+// Cursor asks for the key after which a SCAN of a Redis client has stopped with this cursor.
 type Cursor struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Cursor        uint64                 `protobuf:"fixed64,1,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Cursor uint64                 `protobuf:"fixed64,1,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// If the key is set, the sender has given the cursor, and the receiver keeps a copy.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// With key: the cursor from which that step has continued, or 0.
+	Previous      uint64 `protobuf:"fixed64,3,opt,name=previous,proto3" json:"previous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +2865,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +2878,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Cursor) GetCursor() uint64 {
@@ -2717,9 +2888,23 @@ func (x *Cursor) GetCursor() uint64 {
 	return 0
 }
 
+func (x *Cursor) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Cursor) GetPrevious() uint64 {
+	if x != nil {
+		return x.Previous
+	}
+	return 0
+}
+
 type CursorResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: the receiver did not give the cursor, or has forgotten it.
+	// Empty: the receiver does not know the cursor.
 	Key           []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2727,7 +2912,7 @@ type CursorResult struct {
 
 func (x *CursorResult) Reset() {
 	*x = CursorResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2739,7 +2924,7 @@ func (x *CursorResult) String() string {
 func (*CursorResult) ProtoMessage() {}
 
 func (x *CursorResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2752,7 +2937,7 @@ func (x *CursorResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CursorResult.ProtoReflect.Descriptor instead.
 func (*CursorResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CursorResult) GetKey() []byte {
@@ -2780,7 +2965,7 @@ type HeldResult struct {
 
 func (x *HeldResult) Reset() {
 	*x = HeldResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +2977,7 @@ func (x *HeldResult) String() string {
 func (*HeldResult) ProtoMessage() {}
 
 func (x *HeldResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +2990,7 @@ func (x *HeldResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldResult.ProtoReflect.Descriptor instead.
 func (*HeldResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *HeldResult) GetNamespaces() []uint32 {
@@ -2855,7 +3040,7 @@ type Confirm struct {
 
 func (x *Confirm) Reset() {
 	*x = Confirm{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2867,7 +3052,7 @@ func (x *Confirm) String() string {
 func (*Confirm) ProtoMessage() {}
 
 func (x *Confirm) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2880,7 +3065,7 @@ func (x *Confirm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirm.ProtoReflect.Descriptor instead.
 func (*Confirm) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Confirm) GetIncarnation() uint64 {
@@ -2907,7 +3092,7 @@ type Ping struct {
 
 func (x *Ping) Reset() {
 	*x = Ping{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2919,7 +3104,7 @@ func (x *Ping) String() string {
 func (*Ping) ProtoMessage() {}
 
 func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2932,7 +3117,7 @@ func (x *Ping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ping.ProtoReflect.Descriptor instead.
 func (*Ping) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Ping) GetWallMs() uint64 {
@@ -2951,7 +3136,7 @@ type PingResult struct {
 
 func (x *PingResult) Reset() {
 	*x = PingResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3148,7 @@ func (x *PingResult) String() string {
 func (*PingResult) ProtoMessage() {}
 
 func (x *PingResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3161,7 @@ func (x *PingResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResult.ProtoReflect.Descriptor instead.
 func (*PingResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PingResult) GetWallMs() uint64 {
@@ -3017,7 +3202,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3214,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3227,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Call) GetId() uint64 {
@@ -3306,7 +3491,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3318,7 +3503,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3331,7 +3516,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -3555,7 +3740,7 @@ type LinkRequest struct {
 
 func (x *LinkRequest) Reset() {
 	*x = LinkRequest{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3567,7 +3752,7 @@ func (x *LinkRequest) String() string {
 func (*LinkRequest) ProtoMessage() {}
 
 func (x *LinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3580,7 +3765,7 @@ func (x *LinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkRequest.ProtoReflect.Descriptor instead.
 func (*LinkRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LinkRequest) GetCalls() []*Call {
@@ -3599,7 +3784,7 @@ type LinkResponse struct {
 
 func (x *LinkResponse) Reset() {
 	*x = LinkResponse{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3611,7 +3796,7 @@ func (x *LinkResponse) String() string {
 func (*LinkResponse) ProtoMessage() {}
 
 func (x *LinkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3624,7 +3809,7 @@ func (x *LinkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkResponse.ProtoReflect.Descriptor instead.
 func (*LinkResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LinkResponse) GetReplies() []*Reply {
@@ -3645,7 +3830,7 @@ type Relay struct {
 
 func (x *Relay) Reset() {
 	*x = Relay{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3657,7 +3842,7 @@ func (x *Relay) String() string {
 func (*Relay) ProtoMessage() {}
 
 func (x *Relay) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3670,7 +3855,7 @@ func (x *Relay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relay.ProtoReflect.Descriptor instead.
 func (*Relay) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Relay) GetApply() *Apply {
@@ -3697,7 +3882,7 @@ type RelayResult struct {
 
 func (x *RelayResult) Reset() {
 	*x = RelayResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3709,7 +3894,7 @@ func (x *RelayResult) String() string {
 func (*RelayResult) ProtoMessage() {}
 
 func (x *RelayResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3722,7 +3907,7 @@ func (x *RelayResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayResult.ProtoReflect.Descriptor instead.
 func (*RelayResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{36}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RelayResult) GetReplies() []*Reply {
@@ -3777,7 +3962,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\ttrim_head\x18\t \x01(\bR\btrimHead\x12\x1b\n" +
 	"\tskip_head\x18\n" +
 	" \x01(\bR\bskipHead\x12\x14\n" +
-	"\x05fence\x18\v \x01(\x06R\x05fence\"\xb4\x01\n" +
+	"\x05fence\x18\v \x01(\x06R\x05fence\"\xcc\x01\n" +
 	"\bRowQuery\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -3786,13 +3971,27 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x1f\n" +
 	"\vlimit_bytes\x18\x06 \x01(\rR\n" +
 	"limitBytes\x12\x1b\n" +
-	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\"w\n" +
+	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\x12\x16\n" +
+	"\x06census\x18\b \x01(\bR\x06census\"\xef\x01\n" +
 	"\aRowPage\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\fR\x04rows\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\fR\x04last\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\x06R\x06digest\x12\x18\n" +
 	"\apromise\x18\x04 \x01(\x06R\apromise\x12\x12\n" +
-	"\x04full\x18\x05 \x01(\bR\x04full\"\xd2\x01\n" +
+	"\x04full\x18\x05 \x01(\bR\x04full\x12\x18\n" +
+	"\acleared\x18\x06 \x01(\x06R\acleared\x12)\n" +
+	"\x10range_tombstones\x18\a \x01(\fR\x0frangeTombstones\x121\n" +
+	"\x06census\x18\b \x01(\v2\x19.kvasir.replica.v1.CensusR\x06census\"T\n" +
+	"\x06Census\x122\n" +
+	"\atallies\x18\x01 \x03(\v2\x18.kvasir.replica.v1.TallyR\atallies\x12\x16\n" +
+	"\x06latest\x18\x02 \x01(\x06R\x06latest\"\x84\x01\n" +
+	"\x05Tally\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x1a\n" +
+	"\bexpiring\x18\x03 \x01(\x03R\bexpiring\x12\x1d\n" +
+	"\n" +
+	"expiry_sum\x18\x04 \x01(\x03R\texpirySum\x12\x16\n" +
+	"\x06digest\x18\x05 \x01(\x06R\x06digest\"\xd2\x01\n" +
 	"\n" +
 	"ReadResult\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\bR\x05found\x12\x16\n" +
@@ -3983,9 +4182,11 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x1a\n" +
 	"\bpromised\x18\x03 \x01(\bR\bpromised\x12\x1b\n" +
-	"\tone_vnode\x18\x04 \x01(\bR\boneVnode\" \n" +
+	"\tone_vnode\x18\x04 \x01(\bR\boneVnode\"N\n" +
 	"\x06Cursor\x12\x16\n" +
-	"\x06cursor\x18\x01 \x01(\x06R\x06cursor\" \n" +
+	"\x06cursor\x18\x01 \x01(\x06R\x06cursor\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1a\n" +
+	"\bprevious\x18\x03 \x01(\x06R\bprevious\" \n" +
 	"\fCursorResult\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\"\x92\x01\n" +
 	"\n" +
@@ -4075,7 +4276,7 @@ func file_kvasir_replica_v1_replica_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_replica_v1_replica_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(Source)(0),           // 0: kvasir.replica.v1.Source
 	(Collect_Step)(0),     // 1: kvasir.replica.v1.Collect.Step
@@ -4085,99 +4286,103 @@ var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(*Read)(nil),          // 5: kvasir.replica.v1.Read
 	(*RowQuery)(nil),      // 6: kvasir.replica.v1.RowQuery
 	(*RowPage)(nil),       // 7: kvasir.replica.v1.RowPage
-	(*ReadResult)(nil),    // 8: kvasir.replica.v1.ReadResult
-	(*Propose)(nil),       // 9: kvasir.replica.v1.Propose
-	(*Transaction)(nil),   // 10: kvasir.replica.v1.Transaction
-	(*Change)(nil),        // 11: kvasir.replica.v1.Change
-	(*ProposeResult)(nil), // 12: kvasir.replica.v1.ProposeResult
-	(*Scan)(nil),          // 13: kvasir.replica.v1.Scan
-	(*ScanResult)(nil),    // 14: kvasir.replica.v1.ScanResult
-	(*Digest)(nil),        // 15: kvasir.replica.v1.Digest
-	(*DigestNode)(nil),    // 16: kvasir.replica.v1.DigestNode
-	(*DigestResult)(nil),  // 17: kvasir.replica.v1.DigestResult
-	(*List)(nil),          // 18: kvasir.replica.v1.List
-	(*ListResult)(nil),    // 19: kvasir.replica.v1.ListResult
-	(*Collect)(nil),       // 20: kvasir.replica.v1.Collect
-	(*CollectResult)(nil), // 21: kvasir.replica.v1.CollectResult
-	(*Changes)(nil),       // 22: kvasir.replica.v1.Changes
-	(*Probe)(nil),         // 23: kvasir.replica.v1.Probe
-	(*Row)(nil),           // 24: kvasir.replica.v1.Row
-	(*ChangesResult)(nil), // 25: kvasir.replica.v1.ChangesResult
-	(*Held)(nil),          // 26: kvasir.replica.v1.Held
-	(*Cursor)(nil),        // 27: kvasir.replica.v1.Cursor
-	(*CursorResult)(nil),  // 28: kvasir.replica.v1.CursorResult
-	(*HeldResult)(nil),    // 29: kvasir.replica.v1.HeldResult
-	(*Confirm)(nil),       // 30: kvasir.replica.v1.Confirm
-	(*Ping)(nil),          // 31: kvasir.replica.v1.Ping
-	(*PingResult)(nil),    // 32: kvasir.replica.v1.PingResult
-	(*Call)(nil),          // 33: kvasir.replica.v1.Call
-	(*Reply)(nil),         // 34: kvasir.replica.v1.Reply
-	(*LinkRequest)(nil),   // 35: kvasir.replica.v1.LinkRequest
-	(*LinkResponse)(nil),  // 36: kvasir.replica.v1.LinkResponse
-	(*Relay)(nil),         // 37: kvasir.replica.v1.Relay
-	(*RelayResult)(nil),   // 38: kvasir.replica.v1.RelayResult
-	(*v1.Version)(nil),    // 39: kvasir.kv.v1.Version
-	(*v1.Error)(nil),      // 40: kvasir.kv.v1.Error
-	(*v1.Receipt)(nil),    // 41: kvasir.kv.v1.Receipt
+	(*Census)(nil),        // 8: kvasir.replica.v1.Census
+	(*Tally)(nil),         // 9: kvasir.replica.v1.Tally
+	(*ReadResult)(nil),    // 10: kvasir.replica.v1.ReadResult
+	(*Propose)(nil),       // 11: kvasir.replica.v1.Propose
+	(*Transaction)(nil),   // 12: kvasir.replica.v1.Transaction
+	(*Change)(nil),        // 13: kvasir.replica.v1.Change
+	(*ProposeResult)(nil), // 14: kvasir.replica.v1.ProposeResult
+	(*Scan)(nil),          // 15: kvasir.replica.v1.Scan
+	(*ScanResult)(nil),    // 16: kvasir.replica.v1.ScanResult
+	(*Digest)(nil),        // 17: kvasir.replica.v1.Digest
+	(*DigestNode)(nil),    // 18: kvasir.replica.v1.DigestNode
+	(*DigestResult)(nil),  // 19: kvasir.replica.v1.DigestResult
+	(*List)(nil),          // 20: kvasir.replica.v1.List
+	(*ListResult)(nil),    // 21: kvasir.replica.v1.ListResult
+	(*Collect)(nil),       // 22: kvasir.replica.v1.Collect
+	(*CollectResult)(nil), // 23: kvasir.replica.v1.CollectResult
+	(*Changes)(nil),       // 24: kvasir.replica.v1.Changes
+	(*Probe)(nil),         // 25: kvasir.replica.v1.Probe
+	(*Row)(nil),           // 26: kvasir.replica.v1.Row
+	(*ChangesResult)(nil), // 27: kvasir.replica.v1.ChangesResult
+	(*Held)(nil),          // 28: kvasir.replica.v1.Held
+	(*Cursor)(nil),        // 29: kvasir.replica.v1.Cursor
+	(*CursorResult)(nil),  // 30: kvasir.replica.v1.CursorResult
+	(*HeldResult)(nil),    // 31: kvasir.replica.v1.HeldResult
+	(*Confirm)(nil),       // 32: kvasir.replica.v1.Confirm
+	(*Ping)(nil),          // 33: kvasir.replica.v1.Ping
+	(*PingResult)(nil),    // 34: kvasir.replica.v1.PingResult
+	(*Call)(nil),          // 35: kvasir.replica.v1.Call
+	(*Reply)(nil),         // 36: kvasir.replica.v1.Reply
+	(*LinkRequest)(nil),   // 37: kvasir.replica.v1.LinkRequest
+	(*LinkResponse)(nil),  // 38: kvasir.replica.v1.LinkResponse
+	(*Relay)(nil),         // 39: kvasir.replica.v1.Relay
+	(*RelayResult)(nil),   // 40: kvasir.replica.v1.RelayResult
+	(*v1.Version)(nil),    // 41: kvasir.kv.v1.Version
+	(*v1.Error)(nil),      // 42: kvasir.kv.v1.Error
+	(*v1.Receipt)(nil),    // 43: kvasir.kv.v1.Receipt
 }
 var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	0,  // 0: kvasir.replica.v1.Apply.source:type_name -> kvasir.replica.v1.Source
 	2,  // 1: kvasir.replica.v1.Apply.entries:type_name -> kvasir.replica.v1.Entry
 	6,  // 2: kvasir.replica.v1.Read.rows:type_name -> kvasir.replica.v1.RowQuery
-	7,  // 3: kvasir.replica.v1.ReadResult.rows:type_name -> kvasir.replica.v1.RowPage
-	11, // 4: kvasir.replica.v1.Propose.change:type_name -> kvasir.replica.v1.Change
-	6,  // 5: kvasir.replica.v1.Propose.query:type_name -> kvasir.replica.v1.RowQuery
-	10, // 6: kvasir.replica.v1.Propose.resolved:type_name -> kvasir.replica.v1.Transaction
-	39, // 7: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
-	10, // 8: kvasir.replica.v1.Change.transaction:type_name -> kvasir.replica.v1.Transaction
-	11, // 9: kvasir.replica.v1.Change.parts:type_name -> kvasir.replica.v1.Change
-	40, // 10: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
-	39, // 11: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
-	41, // 12: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
-	7,  // 13: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
-	2,  // 14: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
-	16, // 15: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
-	2,  // 16: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
-	1,  // 17: kvasir.replica.v1.Collect.step:type_name -> kvasir.replica.v1.Collect.Step
-	23, // 18: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
-	24, // 19: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
-	3,  // 20: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
-	5,  // 21: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
-	13, // 22: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
-	31, // 23: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
-	15, // 24: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
-	18, // 25: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
-	20, // 26: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
-	26, // 27: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
-	27, // 28: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
-	22, // 29: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
-	9,  // 30: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
-	37, // 31: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
-	30, // 32: kvasir.replica.v1.Call.confirm:type_name -> kvasir.replica.v1.Confirm
-	40, // 33: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
-	4,  // 34: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
-	8,  // 35: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
-	14, // 36: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
-	32, // 37: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
-	17, // 38: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
-	19, // 39: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
-	21, // 40: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
-	29, // 41: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
-	28, // 42: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
-	25, // 43: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
-	12, // 44: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
-	38, // 45: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
-	33, // 46: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
-	34, // 47: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
-	3,  // 48: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
-	34, // 49: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
-	35, // 50: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
-	36, // 51: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
-	51, // [51:52] is the sub-list for method output_type
-	50, // [50:51] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	8,  // 3: kvasir.replica.v1.RowPage.census:type_name -> kvasir.replica.v1.Census
+	9,  // 4: kvasir.replica.v1.Census.tallies:type_name -> kvasir.replica.v1.Tally
+	7,  // 5: kvasir.replica.v1.ReadResult.rows:type_name -> kvasir.replica.v1.RowPage
+	13, // 6: kvasir.replica.v1.Propose.change:type_name -> kvasir.replica.v1.Change
+	6,  // 7: kvasir.replica.v1.Propose.query:type_name -> kvasir.replica.v1.RowQuery
+	12, // 8: kvasir.replica.v1.Propose.resolved:type_name -> kvasir.replica.v1.Transaction
+	41, // 9: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
+	12, // 10: kvasir.replica.v1.Change.transaction:type_name -> kvasir.replica.v1.Transaction
+	13, // 11: kvasir.replica.v1.Change.parts:type_name -> kvasir.replica.v1.Change
+	42, // 12: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
+	41, // 13: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
+	43, // 14: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
+	7,  // 15: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
+	2,  // 16: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
+	18, // 17: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
+	2,  // 18: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
+	1,  // 19: kvasir.replica.v1.Collect.step:type_name -> kvasir.replica.v1.Collect.Step
+	25, // 20: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
+	26, // 21: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
+	3,  // 22: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
+	5,  // 23: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
+	15, // 24: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
+	33, // 25: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
+	17, // 26: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
+	20, // 27: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
+	22, // 28: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
+	28, // 29: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
+	29, // 30: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
+	24, // 31: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
+	11, // 32: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
+	39, // 33: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
+	32, // 34: kvasir.replica.v1.Call.confirm:type_name -> kvasir.replica.v1.Confirm
+	42, // 35: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
+	4,  // 36: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
+	10, // 37: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
+	16, // 38: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
+	34, // 39: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
+	19, // 40: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
+	21, // 41: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
+	23, // 42: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
+	31, // 43: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
+	30, // 44: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
+	27, // 45: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
+	14, // 46: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
+	40, // 47: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
+	35, // 48: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
+	36, // 49: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
+	3,  // 50: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
+	36, // 51: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
+	37, // 52: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
+	38, // 53: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
+	53, // [53:54] is the sub-list for method output_type
+	52, // [52:53] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_replica_v1_replica_proto_init() }
@@ -4185,7 +4390,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 	if File_kvasir_replica_v1_replica_proto != nil {
 		return
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[31].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[33].OneofWrappers = []any{
 		(*Call_Apply)(nil),
 		(*Call_Read)(nil),
 		(*Call_Scan)(nil),
@@ -4200,7 +4405,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Call_Relay)(nil),
 		(*Call_Confirm)(nil),
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[32].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[34].OneofWrappers = []any{
 		(*Reply_Apply)(nil),
 		(*Reply_Read)(nil),
 		(*Reply_Scan)(nil),
@@ -4220,7 +4425,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_replica_v1_replica_proto_rawDesc), len(file_kvasir_replica_v1_replica_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   37,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -424,8 +424,10 @@ type Checkpoint struct {
 	// each watermark.
 	Horizon uint64 `protobuf:"fixed64,6,opt,name=horizon,proto3" json:"horizon,omitempty"`
 	// What the scan has copied.
-	Records       uint64 `protobuf:"varint,7,opt,name=records,proto3" json:"records,omitempty"`
-	Bytes         uint64 `protobuf:"varint,8,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Records uint64 `protobuf:"varint,7,opt,name=records,proto3" json:"records,omitempty"`
+	Bytes   uint64 `protobuf:"varint,8,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The version of the last range tombstones up to the watermark, or 0.
+	Cleared       uint64 `protobuf:"fixed64,9,opt,name=cleared,proto3" json:"cleared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -512,6 +514,13 @@ func (x *Checkpoint) GetRecords() uint64 {
 func (x *Checkpoint) GetBytes() uint64 {
 	if x != nil {
 		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetCleared() uint64 {
+	if x != nil {
+		return x.Cleared
 	}
 	return 0
 }
@@ -3536,7 +3545,7 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"\x0faccess_versions\x18\x12 \x03(\v2!.kvasir.topology.v1.AccessVersionR\x0eaccessVersions\x120\n" +
 	"\x06losses\x18< \x03(\v2\x18.kvasir.topology.v1.LossR\x06losses\x12@\n" +
 	"\vcheckpoints\x18\x13 \x03(\v2\x1e.kvasir.topology.v1.CheckpointR\vcheckpoints\x12.\n" +
-	"\x05pairs\x18\x14 \x03(\v2\x18.kvasir.topology.v1.PairR\x05pairs\"\xd9\x01\n" +
+	"\x05pairs\x18\x14 \x03(\v2\x18.kvasir.topology.v1.PairR\x05pairs\"\xf3\x01\n" +
 	"\n" +
 	"Checkpoint\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\rR\x06target\x12\x16\n" +
@@ -3547,7 +3556,8 @@ const file_kvasir_topology_v1_control_proto_rawDesc = "" +
 	"scan_token\x18\x05 \x01(\fR\tscanToken\x12\x18\n" +
 	"\ahorizon\x18\x06 \x01(\x06R\ahorizon\x12\x18\n" +
 	"\arecords\x18\a \x01(\x04R\arecords\x12\x14\n" +
-	"\x05bytes\x18\b \x01(\x04R\x05bytes\"\xfb\x01\n" +
+	"\x05bytes\x18\b \x01(\x04R\x05bytes\x12\x18\n" +
+	"\acleared\x18\t \x01(\x06R\acleared\"\xfb\x01\n" +
 	"\x04Pair\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x06R\x02id\x123\n" +

@@ -1,0 +1,204 @@
+package coordinator
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/census"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/node/storage"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// This file has what a program can do to a whole partition in constant time: count its keys, pick one, and clear it. The rules are those of
+// internal/core/census/DESIGN.md.
+
+// wholePartition returns the rows of the round, or nil unless the program runs in a round of a namespace that is one partition.
+func (tx *Tx) wholePartition() *roundRows {
+	inRound, ok := tx.rows.(partitionTx)
+	if !ok || tx.namespace.Partition != partition.None {
+		return nil
+	}
+	return inRound.rows
+}
+
+// Clear deletes all keys of users in some ranges by range tombstones. It reports false if this is not possible here.
+// REQUIRES: the program writes nothing afterwards.
+func (tx *Tx) Clear(ranges []partition.KeyRange) (cleared bool, _ error) {
+	rows := tx.wholePartition()
+	if rows == nil {
+		return false, nil
+	}
+	value, ok := rows.round.Clearing(ranges)
+	if !ok {
+		return false, errProgramEnded
+	}
+	_, err := tx.apply(caspaxos.Change{Key: partition.TombstonesKey(tx.register), Verb: caspaxos.Put, Value: value, Reclaims: true})
+	return true, err
+}
+
+// recentRows returns the rows of users that the head or the round has, as the program sees them. The stored rows of these keys do not count.
+func (tx *Tx) recentRows(rows *roundRows) (recent []census.Row, _ error) {
+	round := rows.round
+	for _, row := range round.Carried() {
+		if partition.IsReserved(row.Key) || round.Changes(row.Key) {
+			continue
+		}
+		rec, err := row.Decode()
+		if err != nil {
+			return nil, err
+		}
+		recent = append(recent, census.Row{Key: row.Key, HasValue: rec.IsLive(rows.nowMillis()), ExpiresAt: rec.ExpiresAt})
+	}
+	for _, key := range slices.Sorted(round.Added()) {
+		if partition.IsReserved([]byte(key)) {
+			continue
+		}
+		o, err := tx.apply(caspaxos.Change{Key: []byte(key), Verb: caspaxos.Check})
+		if err != nil {
+			return nil, err
+		}
+		recent = append(recent, census.Row{Key: []byte(key), HasValue: o.Present.Kind == record.Value, ExpiresAt: o.Present.ExpiresAt})
+	}
+	return recent, nil
+}
+
+func (r *roundRows) nowMillis() int64 { return r.prepare.now.Millis() }
+
+// Count returns tallies that add up to those of the keys of users, after the writes of the program so far. Each has a key of its section. It
+// reports false if they cannot be known without a scan.
+func (tx *Tx) Count() (tallies []census.SectionTally, known bool, _ error) {
+	rows := tx.wholePartition()
+	if rows == nil {
+		return nil, false, nil
+	}
+	recent, err := tx.recentRows(rows)
+	if err != nil {
+		return nil, false, err
+	}
+	q := &partition.Query{Census: true}
+	for _, row := range recent {
+		if !mutant.On("recent-rows-counted-twice") {
+			q.Keys = append(q.Keys, row.Key)
+		}
+		if row.HasValue {
+			tallies = append(tallies, census.SectionTally{Start: row.Key, Tally: row.Tally()})
+		}
+	}
+	if len(firstKeys(q.Keys)) < len(q.Keys) {
+		return nil, false, nil
+	}
+	stored, err := rows.agreedCensus(q)
+	if err != nil {
+		rows.failure = err
+		return nil, false, errProgramEnded
+	}
+	for _, t := range stored.GetTallies() {
+		tallies = append(tallies, census.SectionTally{Start: t.Start, Tally: census.Tally{Keys: t.Keys, Expiring: t.Expiring, ExpirySum: t.ExpirySum}})
+	}
+	return tallies, stored != nil, nil
+}
+
+const (
+	// Replicas differ for a moment if one of them is just storing a flush. So they are asked censusTries times, censusPause apart.
+	censusTries = 3
+	censusPause = time.Millisecond
+)
+
+// agreedCensus returns the census on which a majority agrees, or nil (rules 2 and 3).
+func (r *roundRows) agreedCensus(q *partition.Query) (*replicav1.Census, error) {
+	for try := range censusTries {
+		first := r.prepare
+		p, err := first.c.newPreparePhase(r.run, first.topology, first.namespace, first.key, record.Version{}, first.now, nil)
+		if err != nil {
+			return nil, err
+		}
+		p.rows, p.skipHead = q.Proto(), true
+		if try == 0 {
+			err = p.collect()
+		} else {
+			r.run.sleep(censusPause)
+			err = p.collectAll()
+		}
+		if err != nil {
+			return nil, err
+		}
+		for _, reply := range p.pages {
+			if latest := hlc.Timestamp(max(reply.page.GetCensus().GetLatest(), reply.page.GetCleared())); latest > r.bound {
+				return nil, tooLow(latest)
+			}
+		}
+		if agreed := r.agreement(p); agreed != nil {
+			return agreed, nil
+		}
+	}
+	return nil, nil
+}
+
+// agreement returns the census that the replies of a majority of the slots have, or nil.
+func (r *roundRows) agreement(p *preparePhase) *replicav1.Census {
+	cleared := r.round.Carried().RangeTombstones().Latest()
+	var votes []*replicav1.Census
+	for _, reply := range p.pages {
+		if reply.page.GetCensus() != nil && reply.node == p.slots[reply.slot].Read && hlc.Timestamp(reply.page.GetCleared()) >= cleared {
+			votes = append(votes, reply.page.GetCensus())
+		}
+	}
+	for _, candidate := range votes {
+		equal := 0
+		for _, other := range votes {
+			if slices.EqualFunc(candidate.GetTallies(), other.GetTallies(), isSameTally) {
+				equal++
+			}
+		}
+		if equal >= p.need || mutant.On("census-of-one-replica") {
+			return candidate
+		}
+	}
+	return nil
+}
+
+func isSameTally(a, b *replicav1.Tally) bool {
+	return bytes.Equal(a.Start, b.Start) && a.Keys == b.Keys && a.Digest == b.Digest
+}
+
+// sampleTries is how many keys of its own replica a program tries. They are wrong if the head has deleted them, or the replica is stale.
+const sampleTries = 16
+
+// Sample returns a random key with a value from some ranges of whole sections. It returns nil if it has found none, which proves nothing.
+func (tx *Tx) Sample(ranges []partition.KeyRange) ([]byte, error) {
+	rows := tx.wholePartition()
+	if rows == nil || tx.c.cfg.Sample == nil {
+		return nil, nil
+	}
+	recent, err := tx.recentRows(rows)
+	if err != nil {
+		return nil, err
+	}
+	recent = slices.DeleteFunc(recent, func(row census.Row) bool {
+		return !row.HasValue || !slices.ContainsFunc(ranges, func(r partition.KeyRange) bool { return r.Has(row.Key) })
+	})
+	for range sampleTries {
+		key, stored := tx.c.cfg.Sample(storage.Place{Namespace: tx.namespace.ID, Vnode: rows.prepare.vnode}, ranges, rows.nowMillis())
+		if stored == 0 || rand.IntN(stored+len(recent)) < len(recent) {
+			break
+		}
+		if key == nil {
+			continue
+		}
+		o, err := tx.apply(caspaxos.Change{Key: key, Verb: caspaxos.Check})
+		if err != nil || o.Present.Kind == record.Value {
+			return key, err
+		}
+	}
+	if len(recent) == 0 {
+		return nil, nil
+	}
+	return recent[rand.IntN(len(recent))].Key, nil
+}
