@@ -26,7 +26,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile compile-simulated test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto reference check-proto image compose-up compose-down test-compose test-console test-redis test-redis-suite test-prometheus bench clean
+.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile compile-simulated test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto reference check-proto image compose-up compose-down test-compose test-console redis-servers test-redis test-redis-suite record-redis test-prometheus bench clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -222,14 +222,24 @@ test-console: ## Test the console in Chromium (root fetches it from Debian), and
 	@command -v chromium >/dev/null || internal/test/install.sh chromium fonts-dejavu-core
 	KVASIR_CONSOLE_DOCS=$(CURDIR)/docs/operate/pictures KVASIR_CONSOLE_PICTURES=$(abspath $(PICTURES)) $(GO) test -tags $(TAGS) -count=1 -parallel 3 -v -run '^TestBrowser' ./internal/console
 
-test-redis: ## Compare the Redis port with a redis-server, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
+# The servers that Kvasir is compared with. Each has its source in the folder "source" beside it.
+REDIS_SERVERS := $(abspath $(BIN))/servers
+test-redis test-redis-suite record-redis: export KVASIR_REDIS8 ?= $(REDIS_SERVERS)/redis/redis-server
+test-redis test-redis-suite record-redis: export KVASIR_VALKEY9 ?= $(REDIS_SERVERS)/valkey/valkey-server
+redis-servers:
+	@[ -x "$$KVASIR_REDIS8" ] && [ -x "$$KVASIR_VALKEY9" ] || internal/gateway/redis/testdata/servers.sh $(REDIS_SERVERS)
+
+test-redis: redis-servers ## Compare the Redis port with Redis 8 and Valkey 9, by SEEDS sets of random commands and scripts from SEED on, and try client libraries of six languages (root fetches what is missing from Debian)
 	@internal/test/install.sh redis-server redis-tools python3-redis libredis-perl ruby-redis php-cli php-redis php-nrk-predis nodejs node-redis \
 		python3-django-redis python3-dogpile.cache python3-flask-limiter python3-django-cacheops prometheus-redis-exporter
 	KVASIR_REDIS=$(SEEDS) KVASIR_SEED=$(SEED) $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^(TestClients.*|Test.*BesideRedis)$$' ./internal/gateway/redis ./internal/redis/script
 
-test-redis-suite: ## Run Redis' own tests of its types against Kvasir (fetches Debian's source; needs tcl)
-	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && sh internal/gateway/redis/testdata/redis-source.sh "$$dir" && \
-		KVASIR_REDIS_SOURCE=$$dir $(GO) test -tags $(TAGS) -count=1 -timeout 30m -parallel 6 -v -run '^TestSuiteOfRedis$$' ./internal/gateway/redis
+test-redis-suite: redis-servers ## Run the tests that Redis 8 and Valkey 9 have for their data types against Kvasir (fetches them from Debian)
+	@internal/test/install.sh tcl
+	KVASIR_REDIS_SUITE=1 $(GO) test -tags $(TAGS) -count=1 -timeout 60m -parallel 4 -v -run '^TestSuiteOfRedis$$' ./internal/gateway/redis
+
+record-redis: redis-servers ## Record the replies of Redis 8 and Valkey 9 to the random commands again, after a change of their grammar
+	$(GO) test -tags $(TAGS) -count=1 -run '^TestRecordedReplies' ./internal/gateway/redis -update
 
 test-prometheus: ## Test the alerts and the dashboard with Prometheus and a real cluster (from Debian's package where there is none)
 	@GO="$(GO)" TAGS="$(TAGS)" deploy/prometheus/test.sh

@@ -15,8 +15,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 )
 
-// A blocking command is a series of tries, each of which either takes effect or writes nothing. Between them the connection waits for a
-// hint. Neither its timeout nor its client's leaving ends a try, so no job is popped after the client was told that there was none.
+// A blocking command is a series of tries, each of which either takes effect or takes nothing away. Between them the connection waits for
+// a hint. Neither its timeout nor its client's leaving ends a try, so no job is popped after the client was told that there was none.
 
 func waitingKeys(namespace string, stored ...[]byte) []waiting.Key {
 	return topology.Convert(stored, func(key []byte) waiting.Key { return waiting.KeyOf(namespace, key) })
@@ -24,7 +24,8 @@ func waitingKeys(namespace string, stored ...[]byte) []waiting.Key {
 
 func (c *call) block() any {
 	keys, streams := c.def.Awaited(c.args)
-	w, began, inVain := c.waiters.Join(c.namespace, c.database.StoredAll(keys), c.def.Rivals(c.args), streams), time.Now(), false
+	rivals := c.def.Demand(c.args) + c.def.Rivals(c.args)
+	w, began, inVain := c.waiters.Join(c.namespace, c.database.StoredAll(keys), rivals, streams), time.Now(), false
 	defer func() { w.Leave(inVain) }()
 	r, err := c.tryKeys(keys, false)
 	blocked := r.Blocked()
@@ -36,8 +37,10 @@ func (c *call) block() any {
 	defer cancel()
 	defer c.in.watch(cancel)()
 	defer c.blocks()()
-	for c.waitUnlocked(ctx, w) {
-		if r, err = c.tryKeys(keys, true); r.Blocked() == nil {
+	for c.waitUnlocked(ctx, w, blocked.RetryMillis(len(c.args))) {
+		r, err = c.tryKeys(keys, true)
+		blocked = r.Blocked()
+		if blocked == nil {
 			return c.replyOf(r, err)
 		}
 	}
@@ -48,11 +51,26 @@ func (c *call) block() any {
 	return engine.NullArray{}
 }
 
-// waitUnlocked lets the connection get its messages meanwhile.
-func (c *call) waitUnlocked(ctx context.Context, w *waiting.Waiter) bool {
+// waitUnlocked reports whether the command should try again: after a hint, or after retryMillis unless that is 0. The connection gets its
+// messages meanwhile.
+func (c *call) waitUnlocked(ctx context.Context, w *waiting.Waiter, retryMillis int64) bool {
 	c.unlockWrites()
 	defer c.lockWrites()
-	return w.Wait(ctx)
+	if retryMillis == 0 {
+		return w.Wait(ctx)
+	}
+	untilRetry, cancel := context.WithTimeout(ctx, duration(retryMillis))
+	defer cancel()
+	return w.Wait(untilRetry) || ctx.Err() == nil
+}
+
+// awaits returns the keys for which the command wants hints.
+func (c *call) awaits(stored ...[]byte) []waiting.Key {
+	keys := waitingKeys(c.namespace, stored...)
+	if c.def.AwaitsGrowth(c.args) {
+		return append(keys, engine.GrowthOf(keys[0]))
+	}
+	return keys
 }
 
 // tryKeys tries the command once. A pop over several partitions tries one key at a time: as transactions, the pops of many workers would
@@ -65,7 +83,7 @@ func (c *call) tryKeys(keys [][]byte, woken bool) (r engine.Result, err error) {
 		r, err = c.try(c.args, keys, woken)
 		for i := 0; i < len(keys) && r.Blocked() != nil; i++ { // a transaction has not told their rounds. If this fails, there are only no hints
 			stored := c.database.Stored(keys[i])
-			_, _, _ = c.inRound(&engine.Program{Awaits: waitingKeys(c.namespace, stored)}, engine.Footprint{Keys: [][]byte{stored}})
+			_, _, _ = c.inRound(&engine.Program{Awaits: c.awaits(stored)}, engine.Footprint{Keys: [][]byte{stored}})
 		}
 		return r, err
 	}
@@ -79,7 +97,7 @@ func (c *call) tryKeys(keys [][]byte, woken bool) (r engine.Result, err error) {
 
 func (c *call) try(args, awaited [][]byte, woken bool) (engine.Result, error) {
 	p := c.program(args)
-	p.Awaits, p.Woken = waitingKeys(c.namespace, c.database.StoredAll(awaited)...), woken
+	p.Awaits, p.Woken = c.awaits(c.database.StoredAll(awaited)...), woken
 	return c.execute(p, p.Footprint())
 }
 

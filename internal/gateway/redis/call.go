@@ -139,6 +139,9 @@ func unknownCommand(args [][]byte) engine.Error {
 	if why := engine.Missing(args[0]); why != "" {
 		return engine.Errorf("ERR unknown command '%s': Kvasir has no %s", name, why)
 	}
+	if len(args) == 1 {
+		return engine.Errorf("ERR unknown command '%s'", name)
+	}
 	var begin strings.Builder
 	for _, a := range args[1:] {
 		if begin.Len() >= 128 {

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
-	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // sentences makes commands by testdata/datatypes.grammar.
@@ -24,13 +24,28 @@ type sentences struct {
 	same            string
 }
 
-func newSentences(t *testing.T, seed uint64) *sentences {
+// grammarLines returns the lines of the grammar that one of some peers understands, without the names of the peers.
+func grammarLines(t *testing.T, of ...peer) (lines []string) {
 	text, err := os.ReadFile("testdata/datatypes.grammar")
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := slices.DeleteFunc(strings.Split(string(text), "\n"), func(l string) bool { return l == "" || l[0] == '#' })
-	return &sentences{grammar: grammar{rand.New(rand.NewPCG(seed, 2))}, lines: lines, padding: []int{0, 60, 300}[seed%3]}
+	for line := range strings.SplitSeq(string(text), "\n") {
+		only, rest, restricted := strings.Cut(line, ": ")
+		switch {
+		case line == "" || line[0] == '#':
+		case !restricted:
+			lines = append(lines, line)
+		case slices.ContainsFunc(of, func(p peer) bool { return p.name == only }):
+			lines = append(lines, rest)
+		}
+	}
+	return lines
+}
+
+// newSentences uses the lines for all peers, and those that are only for the given ones.
+func newSentences(t *testing.T, seed uint64, of ...peer) *sentences {
+	return &sentences{grammar: grammar{rand.New(rand.NewPCG(seed, 2))}, lines: grammarLines(t, of...), padding: []int{0, 60, 300}[seed%3]}
 }
 
 const keyKinds = "STRING HASH SET LIST ZSET STREAM"
@@ -54,7 +69,7 @@ func (s *sentences) argument(kind string) string {
 	case "INT":
 		return s.one("0 0 1 -1 -1 2 -2 5 -7 20 -33 100 -200 9223372036854775807 -9223372036854700000") // nearer to -2^63, Redis saturates bit fields upwards
 	case "SCORE":
-		return s.one("0 1 1 2 3 -1 0.1 -2.5 1e3 1e22 1700000000.123 inf -inf 5e-7") // how ZSCAN writes 1e17 depends on Redis' encoding
+		return s.one("0 1 1 2 3 -1 0.1 -2.5 1e3 1e22 1700000000.123 inf -inf 5e-7 1e19 0.00012345") // how ZSCAN writes 1e17 depends on Redis' encoding
 	case "LONGITUDE": // Redis misses points across the 180th meridian and near the poles, and its order of equal distances is a matter of chance
 		return fmt.Sprintf("%.6f", 60*s.Float64()-30)
 	case "LATITUDE":
@@ -89,7 +104,9 @@ func (s *sentences) command() (args []string) {
 	}
 	switch mistake := s.IntN(40); {
 	case mistake == 0:
-		args[1+s.IntN(len(args)-1)] = "oops"
+		if at := 1 + s.IntN(len(args)-1); args[at] != "once" { // another stream would choose IDs by the clock
+			args[at] = "oops"
+		}
 	case mistake == 1:
 		args = append(args, "oops")
 	case mistake == 2 && !anyOrder.MatchString(args[0]):
@@ -109,81 +126,89 @@ func (s *sentences) wrap(args []string, scripts bool) [][]string {
 	return [][]string{args}
 }
 
-var (
-	anyOrder = regexp.MustCompile(`^(.scan|.rand.*|spop|smembers|sinter|sunion|sdiff)$`)
-	// Of streams, these are the times, and the sizes of Redis' own tree.
-	incidental = regexp.MustCompile(`(idle|radix-tree-\w+|ann|bob|oops)\r\n:\d+|:\d{13}`)
-)
-
-func essence(command, reply string) string {
-	if command[0] == 'x' {
-		return incidental.ReplaceAllString(reply, "$1")
-	}
-	if anyOrder.MatchString(command) {
-		return strings.Join(slices.Sorted(strings.Lines(reply)), "")
-	}
-	return reply
+// notInGrammar has the commands that the grammar lacks, with the reasons.
+var notInGrammar = map[string]string{
+	"msetnx":        "the grammar of strings has it",
+	"memory object": "they tell how a value is stored, which differs: see TestSizesAndEncodings",
+	"dump restore":  "the payloads differ: see TestDumpBesideRedis",
+	"checkpoint":    "only Kvasir has it",
+	"xnack lmovem blmovem sunioncard sdiffcard": "they are newer than Redis 8.6: the tests of the engine have them",
 }
 
-// MEMORY and OBJECT tell how a value is stored, which differs: see TestSizesAndEncodings. So does DUMP: see TestDumpBesideRedis.
 func TestTheGrammarHasAllDatatypeCommands(t *testing.T) {
-	lines := newSentences(t, 0).lines
+	var known []string
+	for _, line := range grammarLines(t, peers...) {
+		known = append(known, strings.Split(strings.Fields(line)[0], "|")...)
+	}
+	for commands := range notInGrammar {
+		known = append(known, strings.Fields(commands)...)
+	}
 	for _, cmd := range engine.Commands() {
-		if cmd.NamesKeys() && !cmd.Has(engine.Direct) && !slices.Contains([]string{"msetnx", "memory", "object", "dump", "restore", "checkpoint"}, cmd.Name) && !slices.ContainsFunc(lines, func(l string) bool { return slices.Contains(strings.Split(strings.Fields(l)[0], "|"), cmd.Name) }) {
-			t.Errorf("%s is never compared with Redis", cmd.Name)
+		if cmd.NamesKeys() && !cmd.Has(engine.Direct) && !slices.Contains(known, cmd.Name) {
+			t.Errorf("%s is never compared with Redis: add it to testdata/datatypes.grammar", cmd.Name)
 		}
 	}
 }
 
-// With the rule tag, each key is a partition by itself, so commands for several keys are transactions.
-func TestDatatypesBesideRedis(t *testing.T) {
-	t.Parallel()
-	first, seeds, theirs := uint64(1), uint64(6), dial(t, resp.StartRedis(t))
-	if os.Getenv("KVASIR_REDIS") != "" {
-		first, seeds = seedsBesideRedis(t)
+// partitionedByTag says which seeds run with the rule tag. Each key is then a partition by itself, so commands for several keys are
+// transactions.
+func partitionedByTag(seed uint64) bool { return seed%5 == 0 }
+
+// datatypesConversation returns 300 pipelines.
+func datatypesConversation(t *testing.T, p peer, seed uint64) *conversation {
+	c, s := &conversation{peer: p}, newSentences(t, seed, p)
+	c.begin(2 + seed%2)
+	for range 300 {
+		c.pipelines = append(c.pipelines, s.pipeline(p, !partitionedByTag(seed)))
 	}
-	theirs.want("+OK\r\n", "config", "set", "hash-max-listpack-value", "100000") // so that fields keep their order
-	c := startCluster(t, 3)
-	together, apart := c.partitioned(t, "none"), c.partitioned(t, "tag")
-	for seed := first; seed < first+seeds; seed++ {
-		s, ours := newSentences(t, seed), together[seed%3]
-		if seed%5 == 0 {
-			ours = apart[seed%3]
-		}
-		for _, both := range []*talk{ours, theirs} {
-			both.want("+OK\r\n", "flushall")
-			both.do("hello", fmt.Sprint(2+seed%2))
-		}
-		for range 300 {
-			if wrong := s.compare(ours, theirs, seed%5 != 0); wrong != "" {
-				t.Errorf("%s\nto see it again: KVASIR_REDIS=1 KVASIR_SEED=%d go test -run DatatypesBeside ./internal/gateway/redis", wrong, seed)
-				break
-			}
-		}
-	}
+	return c
 }
 
-var padding = regexp.MustCompile(`(\\xff){9,}`)
-
-// compare sends a pipeline to both servers, and describes the first difference.
-func (s *sentences) compare(ours, theirs *talk, scripts bool) (wrong string) {
-	var pipeline []byte
-	var sent [][]string
+func (s *sentences) pipeline(p peer, onePartition bool) (steps []step) {
 	for range 1 + s.IntN(2)*s.IntN(30) {
 		args := s.command()
-		if !scripts && strings.HasPrefix(args[0], "sort") && strings.Contains(strings.Join(args, " "), "*") {
+		if !onePartition && strings.HasPrefix(args[0], "sort") && strings.Contains(strings.Join(args, " "), "*") {
 			continue // its patterns name more keys than a transaction can have
 		}
-		for _, command := range s.wrap(args, scripts) {
-			pipeline, sent = append(pipeline, resp.Encode(command...)...), append(sent, args)
+		wrapped := s.wrap(args, onePartition)
+		if !p.gets(args) || !p.gets(wrapped[0]) {
+			continue
+		}
+		for _, command := range wrapped {
+			steps = append(steps, step{args: command, subject: args})
 		}
 	}
-	ours.send(pipeline)
-	theirs.send(pipeline)
-	for _, args := range sent {
-		if got, want := ours.read(), theirs.read(); wrong == "" && essence(args[0], got) != essence(args[0], want) {
-			wrong = padding.ReplaceAllString(fmt.Sprintf("%q is answered with\n%q, and by Redis with\n%q", args, got, want), "…")
+	return steps
+}
+
+// datatypesCluster returns the connection for each seed.
+func datatypesCluster(t *testing.T) func(seed uint64) *talk {
+	c := startCluster(t, 3)
+	together, apart := c.partitioned(t, "none"), c.partitioned(t, "tag")
+	return func(seed uint64) *talk {
+		if partitionedByTag(seed) {
+			return apart[seed%3]
+		}
+		return together[seed%3]
+	}
+}
+
+func TestRecordedRepliesOfDatatypes(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	talkOf := datatypesCluster(t)
+	for i, p := range []peer{redis8, redis8, valkey9, valkey9, redis8, redis8} {
+		seed := uint64(1 + i)
+		c := datatypesConversation(t, p, seed)
+		c.load(t, fmt.Sprint("datatypes-", seed))
+		if wrong := c.difference(talkOf(seed).run); wrong != "" {
+			t.Errorf("seed %d: %s", seed, wrong)
 		}
 	}
-	return wrong
+}
+
+func TestDatatypesBesideRedis(t *testing.T) {
+	seedsBesideRedis(t)
+	t.Parallel()
+	besidePeers(t, func(p peer, seed uint64) *conversation { return datatypesConversation(t, p, seed) }, datatypesCluster(t))
 }

@@ -174,7 +174,7 @@ var errManyValues = refusal("the values have more than %d MiB together: ask for 
 func (r *directRows) Operate(ops []engine.Operation) error {
 	if len(ops) == 1 {
 		return r.operate(&ops[0])
-	} else if ops[0].Verb == engine.Store {
+	} else if ops[0].Verb == engine.Store && ops[0].Expiry == (engine.Expiry{}) { // a batch has no exact expiry
 		return r.storeAll(ops)
 	}
 	parts := make([]call, min(len(ops), keysAtOnce))

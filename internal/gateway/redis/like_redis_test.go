@@ -1,26 +1,16 @@
 package redis_test
 
 import (
-	"bufio"
 	"crypto/sha1"
-	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
-
-var update = flag.Bool("update", false, "write the replies of redis-server into testdata")
-
-// recorded has commands with the replies of Redis 7.0.15, one on each line.
-const recorded = "testdata/redis-7.0.15.txt"
 
 // grammar makes commands as people and programs send them, right and wrong ones, for few keys, so that they meet.
 type grammar struct{ *rand.Rand }
@@ -77,9 +67,39 @@ func (g grammar) options() (out []string) {
 	return out
 }
 
-func (g grammar) command() []string {
+// comparison returns an option that compares the value of a key. The digests are those of "a" and "hello".
+func (g grammar) comparison(p peer) []string {
+	option := g.one("ifeq IFEQ ifne ifdeq ifdne")
+	switch {
+	case p == valkey9:
+		return []string{"ifeq", g.value()}
+	case strings.HasPrefix(option, "ifd"):
+		return []string{option, g.one("e6c632b61e964e1f 9555E8555C62DCFD 9555e8555c62dcfd")}
+	}
+	return []string{option, g.value()}
+}
+
+func (g grammar) command(p peer) []string {
 	k, v := g.key(), g.value()
-	switch g.IntN(42) {
+	switch g.IntN(49) {
+	case 42, 43:
+		return slices.Concat([]string{"set", k, v}, g.options(), g.comparison(p))
+	case 44:
+		if p == valkey9 {
+			return []string{"delifeq", k, v}
+		}
+		return append([]string{"delex", k}, g.comparison(p)[:g.IntN(8)%3]...)
+	case 45:
+		if p == valkey9 {
+			return []string{"bitcount", k, g.number()}
+		}
+		return []string{"digest", k}
+	case 46:
+		return append([]string{"msetex", g.one("2 2 2 2 1 3 0"), k, v, g.key(), g.value()}, g.options()...)
+	case 47:
+		return append([]string{"msetex", "1", k, v}, g.options()...)
+	case 48:
+		return []string{"lcs", k, g.key()}
 	case 0, 1, 2:
 		return append([]string{"set", k, v}, g.options()...)
 	case 3, 4, 5:
@@ -118,9 +138,9 @@ func (g grammar) command() []string {
 		return []string{"pexpire", k, g.one("5000000 1000000 0 -1 x 9223372036854775807")}
 	case 24:
 		if g.IntN(2) == 0 {
-			return []string{"expireat", k, g.one("1 0 2000000000 -1 x")}
+			return []string{"expireat", k, g.one("1 0 4000000000 -1 x")}
 		}
-		return []string{"pexpireat", k, g.one("1 0 2000000000000 -1 x")}
+		return []string{"pexpireat", k, g.one("1 0 4000000000000 -1 x")}
 	case 25:
 		return []string{"persist", k}
 	case 26, 27:
@@ -181,10 +201,10 @@ func (g grammar) script() []string {
 }
 
 // commands returns a command, a script, or a transaction of both, with what may happen between WATCH and EXEC.
-func (g grammar) commands() (out [][]string) {
+func (g grammar) commands(p peer) (out [][]string) {
 	some := func(most int) {
 		for range g.IntN(most + 1) {
-			switch args := words(g.command()); {
+			switch args := words(g.command(p)); {
 			case g.IntN(8) == 0:
 				out = append(out, g.script())
 			case !slices.Contains(strings.Fields("keys dbsize scan select client ttl pttl expiretime pexpiretime"), args[0]) && !strings.Contains(strings.Join(args, " "), "922337203685477"):
@@ -210,20 +230,28 @@ func (g grammar) commands() (out [][]string) {
 		fallthrough
 	case 7, 8:
 		out = append(out, []string{"multi"})
-		if some(6); g.IntN(10) == 0 {
+		some(6)
+		if g.IntN(10) == 0 && p == redis8 { // in Valkey, MULTI and WATCH also abort the transaction
 			out = append(out, strings.Split(g.one("multi watch,k1 unwatch"), ","))
 		}
 		return append(out, []string{g.one("exec exec exec exec exec discard")})
 	}
-	return [][]string{words(g.command())}
+	return [][]string{words(g.command(p))}
 }
 
-// all returns about so many commands.
-func (g grammar) all(n int) (out [][]string) {
-	for len(out) < n {
-		out = append(out, g.commands()...)
+// stringsConversation returns about so many commands for strings, scripts and transactions.
+func stringsConversation(p peer, seed uint64, commands int) *conversation {
+	c, g := &conversation{peer: p}, grammar{rand.New(rand.NewPCG(seed, 1))}
+	for len(c.pipelines) < commands {
+		group := g.commands(p)
+		if slices.ContainsFunc(group, func(args []string) bool { return !p.gets(args) }) {
+			continue
+		}
+		for _, args := range group {
+			c.add(args...)
+		}
 	}
-	return out
+	return c
 }
 
 // words splits what the grammar joins with commas.
@@ -234,143 +262,47 @@ func words(args []string) []string {
 	return args
 }
 
-// same compares replies. Lists of keys have any order, and clocks go on between two commands.
-func same(args []string, a, b string) bool {
-	if a == b {
-		return true
-	}
-	name := strings.ToLower(args[0])
-	if name == "keys" {
-		x, y := strings.Split(a, "\r\n"), strings.Split(b, "\r\n")
-		slices.Sort(x)
-		slices.Sort(y)
-		return slices.Equal(x, y)
-	}
-	unit := map[string]int{"ttl": 1, "expiretime": 1, "pttl": 1000, "pexpiretime": 1000}[name]
-	x, errX := strconv.Atoi(strings.Trim(a, ":\r\n"))
-	y, errY := strconv.Atoi(strings.Trim(b, ":\r\n"))
-	return unit > 0 && errX == nil && errY == nil && x > 0 && y > 0 && max(x-y, y-x) <= 5*unit
+func recordedStrings(t *testing.T, p peer) *conversation {
+	c := stringsConversation(p, 1, 2000)
+	c.load(t, "strings")
+	return c
 }
 
-// differs says why a reply may differ, as docs/use/redis.md does, or returns "".
-func differs(args []string, reply string) string {
-	switch {
-	case strings.HasPrefix(reply, "-TRYAGAIN"), strings.HasPrefix(reply, "-ERR TTL of"):
-		return "a time to live has a limit"
+// replay compares the recorded replies of Redis with those of a function.
+func replay(t *testing.T, ours func(args []string, want string) string) {
+	wrong := recordedStrings(t, redis8).difference(func(pipeline []step) []string { return []string{ours(pipeline[0].args, pipeline[0].want)} })
+	if wrong != "" {
+		t.Error(wrong)
 	}
-	return ""
 }
 
-// Commands made at random have the replies of Redis, byte for byte. They were recorded; make test-redis compares further ones
-// with a redis-server that runs beside.
+// Commands made at random have the replies of Redis and Valkey. They were recorded; make test-redis compares further ones with running
+// servers.
 func TestRecordedReplies(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
-	if *update {
-		record(t)
-	}
 	c := startCluster(t, 1)
-	for _, rule := range []string{"key", "none"} {
-		t.Run("partition rule "+rule, func(t *testing.T) {
-			ours := c.partitioned(t, rule)[0]
-			replay(t, func(args []string, _ string) string { return ours.do(args...) })
-		})
-	}
-}
-
-func replay(t *testing.T, ours func(args []string, want string) string) {
-	f, err := os.Open(recorded)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	var recordedAt time.Time
-	lines := bufio.NewScanner(f)
-	for lines.Scan() {
-		var parts []string
-		for rest := lines.Text(); rest != ""; {
-			quoted, err := strconv.QuotedPrefix(rest)
-			if err != nil {
-				t.Fatalf("%s: %v", lines.Text(), err)
-			}
-			part, _ := strconv.Unquote(quoted)
-			parts, rest = append(parts, part), strings.TrimPrefix(rest[len(quoted):], " ")
-		}
-		args, want := parts[:len(parts)-1], parts[len(parts)-1]
-		if args[0] == "now" {
-			at, _ := strconv.ParseInt(want, 10, 64)
-			recordedAt = time.Unix(at, 0)
-			continue
-		}
-		if n, err := strconv.ParseInt(strings.Trim(want, ":\r\n"), 10, 64); err == nil && n > 0 {
-			// The recording took a moment; the replay may take long.
-			switch shift := time.Since(recordedAt); strings.ToLower(args[0]) {
-			case "expiretime":
-				want = fmt.Sprintf(":%d\r\n", n+int64(shift.Seconds()))
-			case "pexpiretime":
-				want = fmt.Sprintf(":%d\r\n", n+shift.Milliseconds())
-			}
-		}
-		if got := ours(args, want); !same(args, want, got) && differs(args, got) == "" {
-			t.Errorf("%q is answered with %q, and by Redis with %q", args, got, want)
+	apart, together := c.partitioned(t, "key")[0], c.partitioned(t, "none")[0]
+	ofRedis, ofValkey := recordedStrings(t, redis8), recordedStrings(t, valkey9)
+	for _, run := range []struct {
+		*conversation
+		ours *talk
+	}{{ofRedis, apart}, {ofRedis, together}, {ofValkey, together}} {
+		run.ours.want("+OK\r\n", "flushdb")
+		if wrong := run.difference(run.ours.run); wrong != "" {
+			t.Error(wrong)
 		}
 	}
-	if err := lines.Err(); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func record(t *testing.T) {
-	theirs := dial(t, resp.StartRedis(t))
-	g := grammar{rand.New(rand.NewPCG(1, 1))}
-	out := fmt.Appendf(nil, "%q %q\n", "now", fmt.Sprint(time.Now().Unix()))
-	for _, args := range g.all(2000) {
-		for _, a := range append(args, theirs.do(args...)) {
-			out = append(strconv.AppendQuote(out, a), ' ')
-		}
-		out[len(out)-1] = '\n'
-	}
-	if err := os.WriteFile(recorded, out, 0o644); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// KVASIR_REDIS is the number of seeds that are compared with a redis-server, from KVASIR_SEED on.
-func seedsBesideRedis(t *testing.T) (first, seeds uint64) {
-	t.Helper()
-	seeds, _ = strconv.ParseUint(os.Getenv("KVASIR_REDIS"), 10, 64)
-	if seeds == 0 {
-		t.Skip("make test-redis runs it")
-	}
-	first, err := strconv.ParseUint(os.Getenv("KVASIR_SEED"), 10, 64)
-	if err != nil {
-		first = uint64(time.Now().UnixNano())
-	}
-	return first, seeds
 }
 
 func TestBesideRedis(t *testing.T) {
-	first, seeds := seedsBesideRedis(t)
+	seedsBesideRedis(t)
 	c := startCluster(t, 3)
-	byRule, theirs := [][]*talk{c.partitioned(t, "key"), c.partitioned(t, "none")}, dial(t, resp.StartRedis(t))
-	for seed := first; seed < first+seeds; seed++ {
-		ours := byRule[seed/2%2][seed%3]
-		for _, both := range []*talk{ours, theirs} {
-			both.want("+OK\r\n", "flushdb")
-			if three := both.do("hello", fmt.Sprint(2+seed%2)); strings.HasPrefix(three, "-") {
-				t.Fatal(three)
-			}
-		}
-		g := grammar{rand.New(rand.NewPCG(seed, 1))}
-		var history []string
-		for _, args := range g.all(1000) {
-			a, b := theirs.do(args...), ours.do(args...)
-			history = append(history, fmt.Sprintf("%q: %q", args, a))
-			if !same(args, a, b) && differs(args, b) == "" {
-				t.Errorf("%q is answered with %q, and by Redis with %q, after\n%s\nto see it again: KVASIR_REDIS=1 KVASIR_SEED=%d go test -run '^TestBesideRedis$' ./internal/gateway/redis",
-					args, b, a, strings.Join(history[max(0, len(history)-8):], "\n"), seed)
-				break
-			}
-		}
-	}
+	byRule := [][]*talk{c.partitioned(t, "key"), c.partitioned(t, "none")}
+	besidePeers(t, func(p peer, seed uint64) *conversation {
+		c := &conversation{peer: p}
+		c.begin(2 + seed%2)
+		c.pipelines = append(c.pipelines, stringsConversation(p, seed, 1000).pipelines...)
+		return c
+	}, func(seed uint64) *talk { return byRule[seed/2%2][seed%3] })
 }

@@ -2,7 +2,6 @@ package collection
 
 import (
 	"encoding/binary"
-	"iter"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/varint"
@@ -19,20 +18,15 @@ type Group struct {
 	// Last is the last entry that was delivered, and Read how many had been added up to that, or Unknown.
 	Last ID
 	Read int
+	// timed is set by OrderByTime.
+	timed bool
 }
 
-// Consumer is a member of a group. Like all times, SeenAt is in milliseconds since 1970.
+// Consumer is a member of a group. Like all times, its times are in milliseconds since 1970.
 type Consumer struct {
-	Name   []byte
-	SeenAt int64
-}
-
-// Pending is an entry that was delivered, and is not acknowledged.
-type Pending struct {
-	ID          ID
-	Consumer    []byte
-	DeliveredAt int64
-	Deliveries  int
+	Name []byte
+	// SeenAt is when it has last asked for entries. ActiveAt is when it has last got some, or 0 for never.
+	SeenAt, ActiveAt int64
 }
 
 func (s Stream) ranksOf(prefix []byte) (from, to int) {
@@ -43,8 +37,8 @@ func groupKey(name []byte) []byte { return append([]byte{'g'}, name...) }
 
 func (s Stream) decodeGroup(name, value []byte) *Group {
 	last, rest := cutID(value)
-	read, _ := binary.Varint(rest)
-	return &Group{s, name, last, int(read)}
+	read, n := binary.Varint(rest)
+	return &Group{s, name, last, int(read), n < len(rest)}
 }
 
 // Group returns the group with a name, or nil.
@@ -65,19 +59,26 @@ func (s Stream) Groups() (groups []*Group) {
 	return groups
 }
 
+// GroupItems returns the number of all that the groups have: it falls with each acknowledgement.
+func (s Stream) GroupItems() int { return s.trees[byGroup].Len }
+
 func (g *Group) tree() *btree.Tree { return &g.Stream.trees[byGroup] }
 
 func (g *Group) prefix(kind byte) []byte { return varint.AppendBytes([]byte{kind}, g.Name) }
 
 // Put adds the group to its stream, or updates it.
 func (g *Group) Put() {
-	g.tree().Put(groupKey(g.Name), binary.AppendVarint(g.Last.after(nil), int64(g.Read)))
+	value := binary.AppendVarint(g.Last.after(nil), int64(g.Read))
+	if g.timed {
+		value = append(value, 1)
+	}
+	g.tree().Put(groupKey(g.Name), value)
 }
 
 // Destroy removes the group from its stream.
 func (g *Group) Destroy() {
 	g.tree().Delete(groupKey(g.Name))
-	for _, kind := range []byte("cpq") {
+	for _, kind := range []byte("cpqt") {
 		g.deletePrefix(g.prefix(kind))
 	}
 }
@@ -89,48 +90,71 @@ func (g *Group) deletePrefix(prefix []byte) {
 
 // Advance notes that the entry after Last is delivered.
 func (g *Group) Advance(id ID) {
-	if g.Last = id; g.Read == Unknown || g.Stream.hasGapsFrom(id) {
+	if g.Read == Unknown || g.Last.Compare(g.Stream.First()) < 0 || g.Stream.hasGapsFrom(g.Last) {
 		g.Read = g.Stream.addedUpTo(id)
 	} else {
 		g.Read++
 	}
+	g.Last = id
 }
 
-// Lag returns how many entries were added after Last, unless that is unknown.
+// Lag returns how many entries the group has not read yet, unless that is unknown.
 func (g *Group) Lag() (_ int, known bool) {
-	read, added := g.Read, g.Stream.History().Added
-	if read == Unknown || added == 0 || g.Stream.hasGapsFrom(g.Last) {
-		read = g.Stream.addedUpTo(g.Last)
+	s, read := g.Stream, g.Read
+	if s.Len() == 0 || (g.Last.Compare(s.First()) < 0 && !s.hasGapsFrom(s.First())) {
+		return s.Len(), true
 	}
-	return added - read, read != Unknown
+	if read == Unknown || s.hasGapsFrom(g.Last) {
+		read = s.addedUpTo(g.Last)
+	}
+	return s.History().Added - read, read != Unknown
 }
 
+// hasGapsFrom reports whether an entry from an ID on was deleted, other than by trimming.
 func (s Stream) hasGapsFrom(id ID) bool {
 	deleted := s.History().MaxDeleted
-	return s.Len() > 0 && id.Compare(deleted) <= 0 && s.First().Compare(deleted) <= 0
+	return deleted != ID{} && id.Compare(deleted) <= 0
 }
 
 // addedUpTo returns how many entries were added up to an ID. As in Redis, that is known only at the ends of the stream.
+// REQUIRES: the stream is not empty.
 func (s Stream) addedUpTo(id ID) int {
 	switch h := s.History(); {
-	case h.Added == 0, id == h.Last, s.Len() == 0 && id.Compare(h.Last) < 0:
+	case id != ID{} && id.Compare(h.MaxDeleted) < 0:
+		return Unknown
+	case id == h.Last:
 		return h.Added
-	case id.Compare(s.First()) > 0 || s.hasGapsFrom(ID{}):
+	case id.Compare(s.First()) > 0 || s.hasGapsFrom(s.First()):
 		return Unknown
 	default:
-		return h.Added - s.Len() + s.Rank(id.Next())
+		return h.Added - s.Len() + s.RankAfter(id)
 	}
+}
+
+func decodeConsumer(name, value []byte) Consumer {
+	seen, n := binary.Varint(value)
+	c := Consumer{name, seen, seen} // a consumer that an older release has stored has only the first time
+	if 0 < n && n < len(value) {
+		c.ActiveAt, _ = binary.Varint(value[n:])
+	}
+	return c
+}
+
+// Consumer returns the consumer with a name.
+func (g *Group) Consumer(name []byte) (_ Consumer, found bool) {
+	value, found := g.tree().Get(append(g.prefix('c'), name...))
+	return decodeConsumer(name, value), found
 }
 
 // HasConsumer reports whether there is a consumer with a name.
 func (g *Group) HasConsumer(name []byte) bool {
-	_, found := g.tree().Get(append(g.prefix('c'), name...))
+	_, found := g.Consumer(name)
 	return found
 }
 
 // PutConsumer adds or updates a consumer.
 func (g *Group) PutConsumer(c Consumer) {
-	g.tree().Put(append(g.prefix('c'), c.Name...), binary.AppendVarint(nil, c.SeenAt))
+	g.tree().Put(append(g.prefix('c'), c.Name...), binary.AppendVarint(binary.AppendVarint(nil, c.SeenAt), c.ActiveAt))
 }
 
 // DeleteConsumer removes a consumer with its pending entries, and returns how many these were.
@@ -139,15 +163,17 @@ func (g *Group) DeleteConsumer(name []byte) int {
 	count := own.Len()
 	if count == g.Pending().Len() {
 		g.deletePrefix(g.prefix('p'))
+		g.deletePrefix(g.prefix('t'))
+		g.deletePrefix(own.prefix)
 	} else {
-		from, _ := g.Stream.ranksOf(own.prefix)
-		for range count { // each deletion moves the next entry of the consumer to this rank
+		for range count {
+			from, _ := g.Stream.ranksOf(own.prefix)
 			key, _ := g.tree().At(from)
-			_, id := cut(key, len(own.prefix))
-			g.tree().Delete(append(g.prefix('p'), id...))
+			_, rest := cut(key, len(own.prefix))
+			id, _ := cutID(rest)
+			g.Acknowledge(id)
 		}
 	}
-	g.deletePrefix(own.prefix)
 	g.tree().Delete(append(g.prefix('c'), name...))
 	return count
 }
@@ -158,73 +184,7 @@ func (g *Group) Consumers() (consumers []Consumer) {
 	from, to := g.Stream.ranksOf(prefix)
 	for key, value := range g.Stream.entries(byGroup, from, to, false) {
 		_, name := cut(key, len(prefix))
-		seen, _ := binary.Varint(value)
-		consumers = append(consumers, Consumer{name, seen})
+		consumers = append(consumers, decodeConsumer(name, value))
 	}
 	return consumers
-}
-
-// Find returns the pending entry with an ID.
-func (g *Group) Find(id ID) (_ Pending, found bool) {
-	value, found := g.tree().Get(id.after(g.prefix('p')))
-	in := varint.Reader{Rest: value}
-	at, deliveries := in.Number(), in.Number()
-	return Pending{id, in.Rest, int64(at), int(deliveries)}, found
-}
-
-// Assign adds or replaces a pending entry.
-func (g *Group) Assign(p Pending) {
-	g.Acknowledge(p.ID)
-	g.tree().Put(p.ID.after(g.prefix('p')), append(binary.AppendUvarint(binary.AppendUvarint(nil, uint64(p.DeliveredAt)), uint64(p.Deliveries)), p.Consumer...))
-	g.tree().Put(p.ID.after(g.PendingOf(p.Consumer).prefix), nil)
-}
-
-// Acknowledge removes a pending entry, and reports whether there was one.
-func (g *Group) Acknowledge(id ID) bool {
-	p, found := g.Find(id)
-	return found && g.tree().Delete(id.after(g.prefix('p'))) && g.tree().Delete(id.after(g.PendingOf(p.Consumer).prefix))
-}
-
-// PendingList is the pending entries of a group or of a consumer.
-type PendingList struct {
-	group  *Group
-	prefix []byte
-}
-
-// Pending returns the list of the group.
-func (g *Group) Pending() PendingList { return PendingList{g, g.prefix('p')} }
-
-// PendingOf returns the list of a consumer.
-func (g *Group) PendingOf(consumer []byte) PendingList {
-	return PendingList{g, varint.AppendBytes(g.prefix('q'), consumer)}
-}
-
-// Len returns the number of entries.
-func (l PendingList) Len() int {
-	from, to := l.group.Stream.ranksOf(l.prefix)
-	return to - from
-}
-
-// Range yields the entries in [first, last].
-func (l PendingList) Range(first, last ID, reverse bool) iter.Seq[Pending] {
-	return func(yield func(Pending) bool) {
-		from, to := ranks(l.group.tree(), l.prefix, first, last)
-		for key := range l.group.Stream.entries(byGroup, from, to, reverse) {
-			_, rest := cut(key, len(l.prefix))
-			id, _ := cutID(rest)
-			if p, _ := l.group.Find(id); !yield(p) {
-				return
-			}
-		}
-	}
-}
-
-// From returns the entries from an ID on: at most count, unless that is 0.
-func (l PendingList) From(first ID, count int) (entries []Pending) {
-	for p := range l.Range(first, MaxID, false) {
-		if entries = append(entries, p); len(entries) == count {
-			break
-		}
-	}
-	return entries
 }

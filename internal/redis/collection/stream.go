@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"iter"
 	"math"
 	"math/bits"
 	"slices"
@@ -57,15 +58,19 @@ func ranks(t *btree.Tree, prefix []byte, first, last ID) (from, to int) {
 // Stream is a stream. Names in the middle of a key follow their lengths.
 //
 //	byID     ID → fields and values, each after its length
-//	byGroup  'g' group → last ID, entries read
-//	         'c' group consumer → when it was seen
-//	         'p' group ID → when and how often the entry was delivered, consumer
+//	byGroup  'g' group → last ID, entries read; 1 if the group is timed
+//	         'c' group consumer → when it was seen, when it was active
+//	         'p' group ID → when and how often the entry was delivered; if the group is timed, its turn and whether it is released; consumer
 //	         'q' group consumer ID
+//	         't' group time(8) turn(8) → ID; only if the group is timed
+//
+// Producers has the third tree.
 type Stream struct{ *Collection }
 
 const (
 	byID = iota
 	byGroup
+	byProducer
 )
 
 // History is what a stream remembers of entries that may be gone.
@@ -114,28 +119,63 @@ func (s Stream) Delete(id ID) bool {
 // Rank returns how many entries precede an ID.
 func (s Stream) Rank(id ID) int { return s.trees[byID].Rank(id.after(nil)) }
 
-// Trim removes the first n entries.
-func (s Stream) Trim(n int) { s.deleteRange(byID, 0, n) }
+// RankAfter returns how many entries do not follow an ID.
+func (s Stream) RankAfter(id ID) int { return s.trees[byID].Rank(append(id.after(nil), 0)) }
+
+// DeleteRange removes the entries with ranks in [from, to). Unlike Delete, it leaves the history as it is.
+func (s Stream) DeleteRange(from, to int) { s.deleteRange(byID, from, to) }
+
+// At returns the ID of the entry with a rank.
+func (s Stream) At(rank int) ID {
+	key, _ := s.trees[byID].At(rank)
+	id, _ := cutID(key)
+	return id
+}
 
 // First returns the ID of the first entry, or zero.
-func (s Stream) First() (id ID) {
-	if s.Len() > 0 {
-		key, _ := s.trees[byID].At(0)
-		id, _ = cutID(key)
+func (s Stream) First() ID {
+	if s.Len() == 0 {
+		return ID{}
 	}
-	return id
+	return s.At(0)
+}
+
+// Has reports whether there is an entry with an ID.
+func (s Stream) Has(id ID) bool {
+	_, found := s.trees[byID].Get(id.after(nil))
+	return found
+}
+
+// Find returns the entry with an ID.
+func (s Stream) Find(id ID) (_ Entry, found bool) {
+	for e := range s.Entries(id, id, false) {
+		return e, true
+	}
+	return Entry{}, false
+}
+
+// Entries yields the entries in [first, last].
+func (s Stream) Entries(first, last ID, reverse bool) iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
+		from, to := ranks(&s.trees[byID], nil, first, last)
+		for key, value := range s.entries(byID, from, to, reverse) {
+			var e Entry
+			e.ID, _ = cutID(key)
+			for in := (varint.Reader{Rest: value}); len(in.Rest) > 0; s.space.Hold(0) {
+				e.Words = append(e.Words, in.Bytes())
+			}
+			if !yield(e) {
+				return
+			}
+		}
+	}
 }
 
 // Range returns the entries in [first, last]: at most count, unless that is 0.
 func (s Stream) Range(first, last ID, count int, reverse bool) (entries []Entry) {
-	from, to := ranks(&s.trees[byID], nil, first, last)
-	for key, value := range s.entries(byID, from, to, reverse) {
-		var e Entry
-		e.ID, _ = cutID(key)
-		for in := (varint.Reader{Rest: value}); len(in.Rest) > 0; s.space.Hold(0) {
-			e.Words = append(e.Words, in.Bytes())
-		}
-		if entries = append(entries, e); len(entries) == count {
+	for e := range s.Entries(first, last, reverse) {
+		entries = append(entries, e)
+		if len(entries) == count {
 			break
 		}
 	}

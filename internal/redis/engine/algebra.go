@@ -12,8 +12,17 @@ import (
 type combination struct {
 	operands  []operand
 	aggregate func(a, b float64) float64
-	// limit, unless it is 0, ends an intersection at so many members.
+	// ignoresScores counts each score as 1, so that a sum says in how many operands a member is.
+	ignoresScores bool
+	// limit, unless it is 0, ends the operation at so many members.
 	limit int
+}
+
+func (k *combination) weighted(m collection.Member, o operand) float64 {
+	if k.ignoresScores {
+		return o.weight
+	}
+	return m.Score * o.weight
 }
 
 type operand struct {
@@ -70,6 +79,9 @@ func (k *combination) difference() (members []collection.Member) {
 		if !slices.ContainsFunc(k.operands[1:], func(o operand) bool { return o.Has(m.Name) }) {
 			members = append(members, m)
 		}
+		if k.limit > 0 && len(members) == k.limit {
+			break
+		}
 	}
 	return members
 }
@@ -77,13 +89,13 @@ func (k *combination) difference() (members []collection.Member) {
 func (k *combination) intersection() (members []collection.Member) {
 candidates:
 	for m := range k.operands[0].All() {
-		m.Score = zeroForNaN(m.Score * k.operands[0].weight)
+		m.Score = zeroForNaN(k.weighted(m, k.operands[0]))
 		for _, o := range k.operands[1:] {
 			other, found := o.Get(m.Name)
 			if !found {
 				continue candidates
 			}
-			m.Score = k.aggregate(m.Score, other.Score*o.weight)
+			m.Score = k.aggregate(m.Score, k.weighted(other, o))
 		}
 		if members = append(members, m); len(members) == k.limit {
 			break
@@ -96,11 +108,14 @@ func (k *combination) union() (members []collection.Member) {
 	places := map[string]int{}
 	for _, o := range k.operands {
 		for m := range o.All() {
-			m.Score = zeroForNaN(m.Score * o.weight)
+			m.Score = zeroForNaN(k.weighted(m, o))
 			if i, known := places[string(m.Name)]; known {
 				members[i].Score = k.aggregate(members[i].Score, m.Score)
 			} else {
 				places[string(m.Name)], members = len(members), append(members, m)
+			}
+			if len(members) == k.limit {
+				return members
 			}
 		}
 	}
@@ -129,10 +144,14 @@ const (
 	errNegativeLimit = "ERR LIMIT can't be negative"
 )
 
-func sintercard(c *call) any {
+// countCombination serves SINTERCARD, SUNIONCARD and SDIFFCARD.
+func countCombination(c *call) any {
 	n, limit := atLeast(1, c.args[1], errNoKeys), 0
 	require(n <= len(c.args)-2, "ERR Number of keys can't be greater than number of args")
 	for w := words(c.args[2+n:]); len(w) > 0; {
+		if c.Name == "sunioncard" && w.has("approx", 0) { // the exact number is within every margin of error
+			continue
+		}
 		require(w.has("limit", 1), ErrSyntax)
 		limit = atLeast(0, w.next(), errNegativeLimit)
 	}
@@ -154,7 +173,9 @@ func combineSortedSets(c *call) any {
 				k.operands[i].weight = double(w.next(), "ERR weight value is not a float")
 			}
 		case weighs && w.has("aggregate", 1):
-			k.aggregate = []func(a, b float64) float64{sum, least, greatest}[choice(w.next(), "sum", "min", "max")]
+			name := w.next()
+			k.aggregate = []func(a, b float64) float64{sum, least, greatest, sum}[choice(name, "sum", "min", "max", "count")]
+			k.ignoresScores = is(name, "count")
 		case counts && w.has("limit", 1):
 			k.limit = atLeast(0, w.next(), errNegativeLimit)
 		default:

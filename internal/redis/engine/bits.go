@@ -3,6 +3,7 @@ package engine
 import (
 	"math"
 	"math/bits"
+	"strings"
 )
 
 // bitmap is a string as a row of bits, the highest of each byte first. It is followed by zeros.
@@ -87,18 +88,26 @@ func (b bitmap) span(first, last, unit int) (from, to int) {
 	return from * unit, to * unit
 }
 
+// bitRange reads the first and the last index of a range, which may both be missing, and their unit.
+func bitRange(args words) (first, last, unit int) {
+	require(len(args) <= 3, ErrSyntax)
+	first, last = 0, -1
+	if len(args) > 0 {
+		first = integer(args[0])
+	}
+	if len(args) > 1 {
+		last = integer(args[1])
+	}
+	return first, last, unitOf(args)
+}
+
 func bitcount(c *call) any {
-	b, args, first, last, count := c.bitmap(c.args[1]), c.args[2:], 0, -1, 0
-	if b == nil {
+	first, last, unit := bitRange(c.args[2:])
+	b, count := c.bitmap(c.args[1]), 0
+	if last < first && first < 0 {
 		return 0
 	}
-	if len(args) > 0 {
-		require(len(args) == 2 || len(args) == 3, ErrSyntax)
-		if first, last = integer(args[0]), integer(args[1]); last < first && first < 0 {
-			return 0
-		}
-	}
-	for i, to := b.span(first, last, unitOf(args)); i < to; {
+	for i, to := b.span(first, last, unit); i < to; {
 		if i%8 == 0 && i+8 <= to {
 			count, i = count+bits.OnesCount8(b[i/8]), i+8
 		} else {
@@ -111,16 +120,11 @@ func bitcount(c *call) any {
 func bitpos(c *call) any {
 	bit := integer(c.args[2])
 	require(bit == 0 || bit == 1, "ERR The bit argument must be 1 or 0.")
-	b, args, first, last := c.bitmap(c.args[1]), c.args[3:], 0, -1
+	args := c.args[3:]
+	first, last, unit := bitRange(args)
+	b := c.bitmap(c.args[1])
 	if b == nil {
 		return -bit
-	}
-	if require(len(args) <= 3, ErrSyntax); len(args) > 0 {
-		first = integer(args[0])
-	}
-	unit := unitOf(args)
-	if len(args) > 1 {
-		last = integer(args[1])
 	}
 	from, to := b.span(first, last, unit)
 	if len(args) < 2 && from < to {
@@ -136,28 +140,64 @@ func bitpos(c *call) any {
 	return -1
 }
 
+// bitTally has, for the bits of one byte, what the operations of BITOP need to know of their sources.
+type bitTally struct {
+	// first has the bits of the first source, and others those that one of the other sources has.
+	first, others byte
+	// all has the bits that each source has, odd those that an odd number of them have, and several those that more than one has.
+	all, odd, several byte
+}
+
+func (t *bitTally) add(b byte) {
+	t.several |= (t.first | t.others) & b
+	t.others |= b
+	t.all &= b
+	t.odd ^= b
+}
+
+var bitOperations = map[string]func(bitTally) byte{
+	"AND":   func(t bitTally) byte { return t.all },
+	"OR":    func(t bitTally) byte { return t.first | t.others },
+	"XOR":   func(t bitTally) byte { return t.odd },
+	"NOT":   func(t bitTally) byte { return ^t.first },
+	"DIFF":  func(t bitTally) byte { return t.first &^ t.others },
+	"DIFF1": func(t bitTally) byte { return t.others &^ t.first },
+	"ANDOR": func(t bitTally) byte { return t.first & t.others },
+	"ONE":   func(t bitTally) byte { return t.odd &^ t.several },
+}
+
+func (b bitmap) byteAt(i int) byte {
+	if i < len(b) {
+		return b[i]
+	}
+	return 0
+}
+
 func bitop(c *call) any {
-	const and, or, xor, not = 0, 1, 2, 3
-	operation := choice(c.args[1], "and", "or", "xor", "not")
-	require(operation != not || len(c.args) == 4, "ERR BITOP NOT must be called with a single source key.")
-	var out bitmap
-	for n, key := range c.args[3:] {
-		b := c.grown(c.bitmap(key), len(out))
-		out = c.grown(out, len(b))
-		for i, x := range b {
-			switch {
-			case operation == not:
-				out[i] = ^x
-			case operation == or || n == 0:
-				out[i] |= x
-			case operation == and:
-				out[i] &= x
-			case operation == xor:
-				out[i] ^= x
-			}
-			if i%bytesPerStep == 0 {
-				c.budget.Step(1)
-			}
+	name, keys := strings.ToUpper(string(c.args[1])), c.args[3:]
+	operation := bitOperations[name]
+	require(operation != nil, ErrSyntax)
+	switch name {
+	case "NOT":
+		require(len(keys) == 1, "ERR BITOP NOT must be called with a single source key.")
+	case "DIFF", "DIFF1", "ANDOR":
+		require(len(keys) > 1, "ERR BITOP "+name+" must be called with at least two source keys.")
+	}
+	sources, size := make([]bitmap, len(keys)), 0
+	for i, key := range keys {
+		sources[i] = c.bitmap(key)
+		size = max(size, len(sources[i]))
+	}
+	out := c.grown(nil, size)
+	for i := range out {
+		first := sources[0].byteAt(i)
+		t := bitTally{first: first, all: first, odd: first}
+		for _, b := range sources[1:] {
+			t.add(b.byteAt(i))
+		}
+		out[i] = operation(t)
+		if i%bytesPerStep == 0 {
+			c.budget.Step(len(sources))
 		}
 	}
 	if len(out) > 0 {

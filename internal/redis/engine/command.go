@@ -127,14 +127,17 @@ func (s KeySpec) Keys(args [][]byte) (keys [][]byte) {
 	switch last := (s.Last + len(args)) % len(args); {
 	case s.Step == 1 && s.First <= last:
 		keys = args[s.First : last+1 : last+1]
-	case s.Step > 1:
+	case s.Step > 1 && s.First > 0:
 		for i := s.First; i <= last; i += s.Step {
 			keys = append(keys, args[i])
 		}
 	}
 	if s.countAt > 0 {
-		if n, _ := Integer(args[s.countAt]); n > 0 && n < int64(len(args)-s.countAt) {
-			keys = append(keys, args[s.countAt+1:][:n]...)
+		step, following := max(s.Step, 1), args[s.countAt+1:]
+		if n, _ := Integer(args[s.countAt]); n > 0 && n <= int64(len(following)/step) {
+			for i := range int(n) {
+				keys = append(keys, following[i*step])
+			}
 		}
 	}
 	if s.stores {

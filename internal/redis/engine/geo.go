@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -41,11 +42,9 @@ func geoadd(c *call) any {
 	return c.addScores(a)
 }
 
-func (c *call) coordinates(score float64) any {
+func coordinates(score float64) any {
 	p := geohash.At(score)
-	return each([]float64{p.Longitude, p.Latitude}, func(degrees float64) any {
-		return decimal(strings.TrimSuffix(strings.TrimRight(strconv.FormatFloat(degrees, 'f', 17, 64), "0"), "."))
-	})
+	return []any{p.Longitude, p.Latitude}
 }
 
 // geopos also serves GEOHASH.
@@ -56,7 +55,7 @@ func geopos(c *call) any {
 		case c.Name == "geohash":
 			return orNull(geohash.At(m.Score).Text(), found)
 		case found:
-			return c.coordinates(m.Score)
+			return coordinates(m.Score)
 		}
 		return NullArray{}
 	})
@@ -79,6 +78,8 @@ func geodist(c *call) any {
 type geoSearch struct {
 	in   collection.SortedSet
 	area geohash.Area
+	// polygon, unless it is nil, replaces the shape of the area.
+	polygon geohash.Polygon
 	// meters is the unit of the area.
 	meters float64
 	// from and by are the options that have given the center and the size.
@@ -117,6 +118,20 @@ func (s *geoSearch) size(w *words, by string) {
 	a.Width, a.Height = a.Width*s.meters, a.Height*s.meters
 }
 
+// corners reads the option BYPOLYGON, which gives both the center and the size.
+func (s *geoSearch) corners(w *words) {
+	const option = "bypolygon"
+	require(cmp.Or(s.from, option) == option && cmp.Or(s.by, option) == option, ErrSyntax)
+	s.from, s.by, s.meters = option, option, 1
+	n := integerIn(w.next(), math.MinInt32, math.MaxInt32, "ERR invalid number of vertices")
+	require(n >= 3 && n <= len(*w)/2, "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
+	s.polygon = make(geohash.Polygon, n)
+	for i := range s.polygon {
+		s.polygon[i] = point(w)
+	}
+	s.area.Center = s.polygon.Center()
+}
+
 func (c *call) geoSearch() *geoSearch {
 	w, stores := c.sources()
 	s, general := &geoSearch{in: c.sortedSet(w.next())}, strings.HasPrefix(c.Name, "geosearch")
@@ -148,6 +163,8 @@ func (c *call) geoSearch() *geoSearch {
 		case stores && w.flag("storedist", &s.storesDistances):
 		case general && (w.has("frommember", 1) || w.has("fromlonlat", 2)):
 			s.center(&w, option)
+		case general && w.has("bypolygon", 2):
+			s.corners(&w)
 		default:
 			require(general && (w.has("byradius", 2) || w.has("bybox", 3)), ErrSyntax)
 			s.size(&w, option)
@@ -168,10 +185,18 @@ type place struct {
 	distance float64
 }
 
-func (s *geoSearch) run() (found []place) {
-	for from, to := range s.area.Cover {
+// cornersPerStep is how many edges of a polygon are about as much work as a member.
+const cornersPerStep = 64
+
+func (s *geoSearch) run(budget *collection.Budget) (found []place) {
+	cover, has := s.area.Cover, s.area.Has
+	if s.polygon != nil {
+		cover, has = s.polygon.Cover, s.polygon.Has
+	}
+	for from, to := range cover {
 		for m := range s.in.Between(from, to) {
-			if p := geohash.At(m.Score); s.area.Has(p) {
+			budget.Step(len(s.polygon) / cornersPerStep)
+			if p := geohash.At(m.Score); has(p) {
 				found = append(found, place{m, s.area.Center.Meters(p) / s.meters})
 			}
 			if s.any && len(found) >= s.count {
@@ -190,7 +215,7 @@ func (s *geoSearch) run() (found []place) {
 
 func geosearch(c *call) any {
 	s := c.geoSearch()
-	found := s.run()
+	found := s.run(&c.budget)
 	if s.target != nil {
 		event := map[bool]string{true: c.Name, false: "georadiusstore"}[c.Name == "geosearchstore"]
 		return c.storeUnder(s.target, collection.TypeSortedSet, event, topology.Convert(found, func(p place) collection.Member {
@@ -209,7 +234,7 @@ func geosearch(c *call) any {
 			reply = append(reply, int64(p.Score))
 		}
 		if s.withPoints {
-			reply = append(reply, c.coordinates(p.Score))
+			reply = append(reply, coordinates(p.Score))
 		}
 		if len(reply) == 1 {
 			return p.Name

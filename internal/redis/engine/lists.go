@@ -36,8 +36,16 @@ func push(c *call) any {
 	for _, value := range c.args[2:] {
 		l.Push(sideOf(c.Name[:1]), value)
 	}
-	c.save(l.Collection, event)
+	c.saveLonger(l, event)
 	return l.Len()
+}
+
+// saveLonger saves a list that has got further elements.
+func (c *call) saveLonger(l collection.List, event string) {
+	c.save(l.Collection, event)
+	if c.existed(l.Collection) {
+		c.grew(l.Key())
+	}
 }
 
 func (c *call) popFromList(l collection.List, side string, count int) (values [][]byte) {
@@ -79,6 +87,8 @@ func blockingPop(c *call) any {
 	return empty
 }
 
+const errNoCount = "ERR count should be greater than 0"
+
 // multiPop serves LMPOP and ZMPOP, blocking or not.
 func multiPop(c *call) any {
 	w, count, sides := words(c.args[1:]), 1, []string{"min", "max"}
@@ -93,7 +103,7 @@ func multiPop(c *call) any {
 	require(n < len(w), ErrSyntax)
 	keys, side, w := w[:n], sides[choice(w[n], sides...)], w[n+1:]
 	if w.has("count", 1) {
-		count = atLeast(1, w.next(), "ERR count should be greater than 0")
+		count = atLeast(1, w.next(), errNoCount)
 	}
 	require(len(w) == 0, ErrSyntax)
 	empty := c.ifEmpty(NullArray{}, 1)
@@ -118,12 +128,65 @@ func lmove(c *call) any {
 	if from.Len() == 0 {
 		return empty
 	}
-	to, value := c.list(c.args[2]), from.Pop(sideOf(out))
-	if to.Push(sideOf(in), value); to != from && !mutant.On("moved-element-stays") {
-		c.save(from.Collection, out+"pop")
+	return c.moveElements(from, listMove{out: out, in: in, count: 1})[0]
+}
+
+// listMove says how elements get from one list to another.
+type listMove struct {
+	// out and in are the letters of the sides.
+	out, in string
+	count   int
+	// exactly moves nothing if there are fewer elements. keepsOrder gives them the order that they had in their source.
+	exactly, keepsOrder bool
+}
+
+// moveElements moves elements to the command's second key, and returns them in the order that they have there.
+func (c *call) moveElements(from collection.List, m listMove) (values [][]byte) {
+	to := c.list(c.args[2])
+	for range min(m.count, from.Len()) {
+		value := from.Pop(sideOf(m.out))
+		c.budget.Hold(len(value))
+		values = append(values, value)
 	}
-	c.save(to.Collection, in+"push")
-	return value
+	if m.keepsOrder && m.out == m.in {
+		slices.Reverse(values)
+	}
+	for _, value := range values {
+		to.Push(sideOf(m.in), value)
+	}
+	if to != from && !mutant.On("moved-element-stays") {
+		c.save(from.Collection, m.out+"pop")
+	}
+	c.saveLonger(to, m.in+"push")
+	if m.in == "l" {
+		slices.Reverse(values)
+	}
+	return values
+}
+
+// lmovem serves LMOVEM and BLMOVEM.
+func lmovem(c *call) any {
+	m := listMove{out: letterOf(c.args[3]), in: letterOf(c.args[4]), count: 1}
+	empty, w := c.ifEmpty(NullArray{}, 5), words(c.args[5:])
+	if c.Has(Blocks) {
+		w.next()
+	}
+	if len(w) > 0 {
+		require(len(w) == 3, ErrSyntax)
+		m.exactly = choice(w[0], "count", "exactly") == 1
+		m.count = atLeast(1, w[1], errNoCount)
+		m.keepsOrder = choice(w[2], "obo", "bulk") == 1
+	}
+	from := c.awaitedList(c.args[1])
+	if from.Len() >= m.count || (from.Len() > 0 && !m.exactly) {
+		return c.moveElements(from, m)
+	}
+	if b, blocks := empty.(Blocked); blocks && m.exactly {
+		b.Args = c.args
+		b.retryAfter(int(growthRenewal.Milliseconds()))
+		return b
+	}
+	return empty
 }
 
 // indexIn reads an index, which counts from the end if it is negative.
@@ -229,7 +292,7 @@ func linsert(c *call) any {
 		return -1
 	}
 	l.Insert(found[0]+after, c.args[4])
-	c.save(l.Collection, "linsert")
+	c.saveLonger(l, "linsert")
 	return l.Len()
 }
 

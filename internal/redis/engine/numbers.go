@@ -3,11 +3,12 @@ package engine
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"math"
 	"math/big"
 	"strconv"
 	"strings"
+
+	"github.com/kvasirdb/kvasir/internal/redis/script"
 )
 
 // Integer reads a whole number of 64 bits as Redis does: "+7", "07" and " 7" are none.
@@ -69,13 +70,7 @@ func double(text []byte, refusal string) float64 {
 	return f
 }
 
-// formatDouble writes a score as Redis 7.0 does.
-func formatDouble(f float64) string {
-	if math.IsInf(f, 0) {
-		return strings.ToLower(strings.TrimPrefix(fmt.Sprint(f), "+"))
-	}
-	return strconv.FormatFloat(f, 'g', 17, 64)
-}
+func formatDouble(f float64) string { return script.FormatDouble(f) }
 
 // timeout reads the seconds for which a command may block, and returns milliseconds.
 func (c *call) timeout(text []byte) int64 {
@@ -116,7 +111,7 @@ func longDouble(text []byte) (*big.Float, error) {
 	return f, nil
 }
 
-// addFloats returns a sum with up to 17 places, and without zeros at the end. The error is an Error.
+// addFloats returns a sum as INCRBYFLOAT stores it. The error is an Error.
 func addFloats(a, b []byte) ([]byte, error) {
 	x, errX := longDouble(a)
 	y, errY := longDouble(b)
@@ -126,9 +121,14 @@ func addFloats(a, b []byte) ([]byte, error) {
 	if x.IsInf() || y.IsInf() {
 		return nil, Error("ERR increment would produce NaN or Infinity")
 	}
-	sum := strings.TrimSuffix(strings.TrimRight(x.Add(x, y).Text('f', 17), "0"), ".")
-	if sum == "-0" {
-		sum = "0"
+	return []byte(formatLongDouble(x.Add(x, y))), nil
+}
+
+// formatLongDouble writes a number with up to 17 places, and without zeros at the end.
+func formatLongDouble(f *big.Float) string {
+	text := strings.TrimSuffix(strings.TrimRight(f.Text('f', 17), "0"), ".")
+	if text == "-0" {
+		return "0"
 	}
-	return []byte(sum), nil
+	return text
 }

@@ -127,7 +127,9 @@ const (
 	flagCounts    = 128
 	databaseShift = 8
 	flagAway      = database.Count << databaseShift
-	knownFlags    = 2*flagCounts - 1 | flagAway | (database.Count-1)<<databaseShift
+	// flagRankWithScore is set for ZRANK or ZREVRANK with an option. Older nodes would ignore that, whereas they refuse all other new options.
+	flagRankWithScore = 2 * flagAway
+	knownFlags        = 2*flagCounts - 1 | (database.Count-1)<<databaseShift | flagAway | flagRankWithScore
 
 	blockedMark = 0
 )
@@ -145,6 +147,10 @@ func (p *Program) hasMarkedWord() bool {
 	return p.Database.Index() == 0 && slices.ContainsFunc(p.Commands, func(args [][]byte) bool { return slices.ContainsFunc(args, isMarked) })
 }
 
+func ranksWithScore(args [][]byte) bool {
+	return len(args) > 3 && (is(args[0], "zrank") || is(args[0], "zrevrank"))
+}
+
 // Encode returns the encoding of the program.
 func (p *Program) Encode() []byte {
 	escapes := p.Database != database.Verbatim && p.hasMarkedWord()
@@ -156,7 +162,8 @@ func (p *Program) Encode() []byte {
 	}
 	b := binary.AppendUvarint(make([]byte, 0, size), flag(p.RESP3, flagRESP3)|flag(p.Multi, flagMulti)|flag(p.Woken, flagWoken)|
 		flag(p.ShortReply, flagShortReply)|flag(p.Impatient, flagImpatient)|flag(p.Probes, flagProbes)|flag(escapes, flagEscapes)|
-		flag(p.Counts, flagCounts)|flag(p.IsAway, flagAway)|uint64(p.Database.Index())<<databaseShift)
+		flag(p.Counts, flagCounts)|flag(p.IsAway, flagAway)|flag(slices.ContainsFunc(p.Commands, ranksWithScore), flagRankWithScore)|
+		uint64(p.Database.Index())<<databaseShift)
 	b = binary.AppendUvarint(b, uint64(len(p.Watches)))
 	for _, w := range p.Watches {
 		b = varint.AppendBytes(b, w.Key)

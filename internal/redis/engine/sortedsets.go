@@ -65,15 +65,22 @@ func (c *call) addScores(a addition) any {
 }
 
 func zrank(c *call) any {
+	c.requireArity(len(c.args) <= 4)
+	withScore := len(c.args) == 4
+	require(!withScore || is(c.args[3], "withscore"), ErrSyntax)
 	z := c.sortedSet(c.args[1])
-	switch m, found := z.Get(c.args[2]); {
-	case !found:
-		return nil
-	case c.Name == "zrevrank":
-		return z.Len() - 1 - z.Rank(m.Score, m.Name)
-	default:
-		return z.Rank(m.Score, m.Name)
+	m, found := z.Get(c.args[2])
+	if !found {
+		return orNull(NullArray{}, withScore)
 	}
+	rank := z.Rank(m.Score, m.Name)
+	if c.Name == "zrevrank" {
+		rank = z.Len() - 1 - rank
+	}
+	if withScore {
+		return []any{rank, m.Score}
+	}
+	return rank
 }
 
 // A bound of a range returns how many members lie below it.

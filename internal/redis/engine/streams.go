@@ -15,6 +15,24 @@ func (c *call) stream(key []byte) collection.Stream {
 	return collection.Stream{Collection: c.open(key, collection.TypeStream)}
 }
 
+func (c *call) existingStream(key []byte) collection.Stream {
+	s := c.stream(key)
+	require(c.existed(s.Collection), errNoKey)
+	return s
+}
+
+// requireNewStreams refuses a feature whose data the nodes of the previous release would misread or drop.
+func (c *call) requireNewStreams(feature string) {
+	if c.Version < topology.VersionRedis8 {
+		refuse("ERR %s needs cluster version %d, and the cluster has version %d: finish the upgrade (kvctl cluster status shows what is missing)",
+			feature, topology.VersionRedis8, c.Version)
+	}
+}
+
+// replicates reports whether the command repeats one that another server has accepted: the follower of kvctl import begins each program
+// with CHECKPOINT. Such a command is spared the checks that Redis 7.0, Valkey or a replica of Redis 8 do not make.
+func (c *call) replicates() bool { return c.allOrNothing }
+
 const errBadID = "ERR Invalid stream ID specified as stream command argument"
 
 // parseID reads an ID, which gets a sequence number if it has none.
@@ -67,117 +85,79 @@ func lastID(text []byte) collection.ID {
 
 func entryReply(e collection.Entry) any { return []any{e.ID.String(), e.Words} }
 
-// trimming has the options of XTRIM and XADD.
-type trimming struct {
-	// excess returns how many entries are too many. It is nil if the stream is not trimmed.
-	excess      func(collection.Stream) int
-	approximate bool
-	limit       int
-	ifExists    bool
+// newEntry is what XADD is asked for.
+type newEntry struct {
+	collection.Entry
+	// anyTime and anySequence say which parts of the ID the stream chooses.
+	anyTime, anySequence bool
+	ifExists             bool
+	trimming
+	// message has no producer unless the command is idempotent.
+	message collection.Message
 }
 
-// With ~, Redis removes whole blocks of up to 100 entries, and by default 100 blocks at most.
-const trimBlock = 100
-
-// trimming reads options, and leaves the words that follow them.
-func (c *call) trimming(w *words) trimming {
-	t := trimming{limit: -1}
-	for more := true; more; {
-		switch byLength := w.has("maxlen", 1); {
-		case byLength || w.has("minid", 1):
-			require(t.excess == nil, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
-			t.approximate = !w.has("=", 1) && w.has("~", 1)
-			t.excess = excessOver(w.next(), byLength)
-		case w.has("limit", 1):
-			t.limit = integer(w.next())
-			require(t.limit >= 0, "ERR The LIMIT argument must be >= 0.")
-		default:
-			more = c.Name == "xadd" && w.has("nomkstream", 0)
-			t.ifExists = t.ifExists || more
+func (c *call) newEntry() *newEntry {
+	n, w := &newEntry{trimming: trimming{limit: -1}}, words(c.args[2:])
+	for n.trimming.option(&w) || w.flag("nomkstream", &n.ifExists) || messageOption(&w, &n.message) {
+	}
+	if w.has("*", 0) {
+		n.ID.Millis, n.anyTime = uint64(c.now()), true
+	} else if len(w) > 0 {
+		text := w.next()
+		n.anySequence = bytes.HasSuffix(text, []byte("-*"))
+		n.ID = exactID(bytes.Replace(text, []byte("-*"), []byte("-0"), 1))
+		require(n.message.Producer == nil || c.replicates(), "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")
+	}
+	n.check(false)
+	c.requireArity(len(w) > 0 && len(w)%2 == 0)
+	require(n.anySequence || n.ID != collection.ID{}, "ERR The ID specified in XADD must be greater than 0-0")
+	n.Words = w
+	if n.message.Producer != nil {
+		c.requireNewStreams("XADD with IDMP or IDMPAUTO")
+		if n.message.Name == nil {
+			n.message.Name = AutomaticName(w)
 		}
 	}
-	return t
+	return n
 }
 
-func excessOver(threshold []byte, byLength bool) func(collection.Stream) int {
-	if !byLength {
-		id := exactID(threshold)
-		return func(s collection.Stream) int { return s.Rank(id) }
+// follow completes the ID of the entry.
+func (n *newEntry) follow(last collection.ID) {
+	require(last != collection.MaxID, "ERR The stream has exhausted the last possible ID, unable to add more items")
+	switch {
+	case n.anyTime && n.ID.Millis <= last.Millis:
+		n.ID = last.Next()
+	case n.anySequence && n.ID.Millis == last.Millis:
+		n.ID.Sequence = last.Sequence + 1
 	}
-	most := integer(threshold)
-	require(most >= 0, "ERR The MAXLEN argument must be >= 0.")
-	return func(s collection.Stream) int { return max(s.Len()-most, 0) }
-}
-
-func (t trimming) check(needed bool) {
-	require(t.limit <= 0 || t.excess != nil, "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
-	require(!needed || t.excess != nil, "ERR syntax error, XTRIM must be called with a trimming strategy")
-	require(t.limit < 0 || t.approximate, "ERR syntax error, LIMIT cannot be used without the special ~ option")
-}
-
-func (t trimming) apply(s collection.Stream) (removed int) {
-	if t.excess == nil {
-		return 0
-	}
-	if removed = t.excess(s); t.approximate {
-		if t.limit < 0 {
-			t.limit = trimBlock * trimBlock
-		}
-		if removed = min(removed, cmp.Or(t.limit, removed)); removed < s.Len() {
-			gone := max(s.History().Added-s.Len(), 0)
-			removed = max(removed-(gone%trimBlock+removed)%trimBlock, 0)
-		}
-	}
-	s.Trim(removed)
-	return removed
-}
-
-func xtrim(c *call) any {
-	w := words(c.args[2:])
-	t := c.trimming(&w)
-	require(len(w) == 0, ErrSyntax)
-	t.check(true)
-	s := c.stream(c.args[1])
-	return c.saveIf(t.apply(s), s.Collection, "xtrim")
+	require(n.ID.Compare(last) > 0, "ERR The ID specified in XADD is equal or smaller than the target stream top item")
+	n.message.ID = n.ID
 }
 
 func xadd(c *call) any {
-	w := words(c.args[2:])
-	t, id, anyTime, anySequence := c.trimming(&w), collection.ID{Millis: uint64(c.now())}, w.has("*", 0), true
-	if !anyTime && len(w) > 0 {
-		text := w.next()
-		anySequence = bytes.HasSuffix(text, []byte("-*"))
-		id = exactID(bytes.Replace(text, []byte("-*"), []byte("-0"), 1))
-	}
-	t.check(false)
-	c.requireArity(len(w) > 0 && len(w)%2 == 0)
-	require(anySequence || id != collection.ID{}, "ERR The ID specified in XADD must be greater than 0-0")
+	n := c.newEntry()
 	s := c.stream(c.args[1])
-	if t.ifExists && !c.existed(s.Collection) {
+	if n.ifExists && !c.existed(s.Collection) {
 		return nil
 	}
-	last := s.History().Last
-	require(last != collection.MaxID, "ERR The stream has exhausted the last possible ID, unable to add more items")
-	switch {
-	case anyTime && id.Millis <= last.Millis:
-		id = last.Next()
-	case anySequence && id.Millis == last.Millis:
-		id.Sequence = last.Sequence + 1
+	producers := s.Producers(c.now())
+	// With an ID, the primary has found the message to be new.
+	if id, repeated := producers.Find(n.message.Producer, n.message.Name); repeated && n.anyTime {
+		producers.Duplicates++
+		producers.Put()
+		c.save(s.Collection, "")
+		return id.String()
 	}
-	require(id.Compare(last) > 0, "ERR The ID specified in XADD is equal or smaller than the target stream top item")
-	s.Add(collection.Entry{ID: id, Words: w})
-	t.apply(s)
+	n.follow(s.History().Last)
+	s.Add(n.Entry)
+	producers.Sweep()
+	if n.message.Producer != nil {
+		remember(producers, n.message)
+	}
+	n.apply(s)
 	c.save(s.Collection, "xadd")
 	c.ready(s.Key())
-	return id.String()
-}
-
-func xdel(c *call) any {
-	s := c.stream(c.args[1])
-	if !c.existed(s.Collection) {
-		return 0
-	}
-	return c.saveIf(countIf(topology.Convert(c.args[2:], exactID), s.Delete), s.Collection, "xdel")
+	return n.ID.String()
 }
 
 func xsetid(c *call) any {
@@ -191,10 +171,10 @@ func xsetid(c *call) any {
 			require(h.Last.Compare(h.MaxDeleted) >= 0, "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
 		}
 	}
-	s := c.stream(c.args[1])
-	require(c.existed(s.Collection), errNoKey)
+	s := c.existingStream(c.args[1])
 	old := s.History()
-	require(entriesAfter(s, h.Last, 1) == nil, "ERR The ID specified in XSETID is smaller than the target stream top item")
+	require(h.Last.Compare(old.MaxDeleted) >= 0 || c.replicates(), "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
+	require(s.RankAfter(h.Last) == s.Len(), "ERR The ID specified in XSETID is smaller than the target stream top item")
 	if h.MaxDeleted = cmp.Or(h.MaxDeleted, old.MaxDeleted); h.Added == collection.Unknown {
 		h.Added = old.Added
 	}
@@ -202,13 +182,6 @@ func xsetid(c *call) any {
 	s.SetHistory(h)
 	c.save(s.Collection, "xsetid")
 	return OK
-}
-
-func entriesAfter(s collection.Stream, id collection.ID, count int) []collection.Entry {
-	if id == collection.MaxID {
-		return nil
-	}
-	return s.Range(id.Next(), collection.MaxID, count, false)
 }
 
 func xrange(c *call) any {

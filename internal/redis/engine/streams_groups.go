@@ -82,7 +82,7 @@ func (c *call) positionGroup(s collection.Stream, isNew bool, read int) {
 		g.Last = exactID(id)
 	}
 	require(!isNew || s.Group(g.Name) == nil, "BUSYGROUP Consumer Group name already exists")
-	g.Read = read
+	g.Read = min(read, s.History().Added)
 	g.Put()
 }
 
@@ -95,6 +95,46 @@ func xack(c *call) any {
 }
 
 func (c *call) idle(since int64) int { return int(max(c.now()-since, 0)) }
+
+// idleFor reports whether a pending entry may be claimed. One that is released always may.
+func (c *call) idleFor(p collection.Pending, millis int) bool {
+	return p.Released || c.idle(p.DeliveredAt) >= millis
+}
+
+func (c *call) idleReply(p collection.Pending) int {
+	if p.Released {
+		return -1
+	}
+	return c.idle(p.DeliveredAt)
+}
+
+// oneMore counts a delivery. XNACK with FATAL sets the greatest count, which must not wrap around.
+func oneMore(deliveries int) int { return min(deliveries, math.MaxInt-1) + 1 }
+
+// seenPrecision is by how many milliseconds a consumer's time of its last attempt may lag. An attempt that finds nothing has only that
+// time to write, so a consumer that polls in a tight loop causes few writes.
+const seenPrecision = 100
+
+// saveAttempt notes that a consumer has asked for entries, and whether it has got any to acknowledge. It creates the consumer if necessary.
+// It saves the stream if that has changed, either by this or before.
+func (c *call) saveAttempt(g *collection.Group, name []byte, active, changed bool) {
+	consumer, known := g.Consumer(name)
+	// The later tries of a blocked command are not attempts of its client. Their writes would also wake the other waiters, again and again.
+	outdated := !c.program.Woken && c.idle(consumer.SeenAt) >= seenPrecision
+	if known && !active && !changed && !outdated {
+		return
+	}
+	consumer.SeenAt = c.now()
+	if active {
+		consumer.ActiveAt = c.now()
+	}
+	g.PutConsumer(consumer)
+	if known {
+		c.save(g.Stream.Collection, "")
+	} else {
+		c.save(g.Stream.Collection, "xgroup-createconsumer")
+	}
+}
 
 func xpending(c *call) any {
 	w, minIdle := words(c.args[3:]), 0
@@ -114,8 +154,8 @@ func xpending(c *call) any {
 		if len(out) >= count {
 			break
 		}
-		if idle := c.idle(p.DeliveredAt); idle >= minIdle {
-			out = append(out, []any{p.ID.String(), p.Consumer, idle, p.Deliveries})
+		if c.idleFor(p, minIdle) {
+			out = append(out, []any{p.ID.String(), p.Consumer, c.idleReply(p), p.Deliveries})
 		}
 	}
 	return out
@@ -134,7 +174,7 @@ func summarizePending(g *collection.Group) any {
 			owners = append(owners, []any{consumer.Name, strconv.Itoa(n)})
 		}
 	}
-	if owners == nil {
+	if g.Pending().Len() == 0 {
 		return []any{0, nil, nil, NullArray{}}
 	}
 	return []any{g.Pending().Len(), end(false), end(true), owners}
@@ -165,7 +205,7 @@ func (c *call) claim(k *claim, id collection.ID) {
 	case entries == nil && k.group.Acknowledge(id):
 		k.deleted = append(k.deleted, id.String())
 		return
-	case entries == nil, !pending && !k.force, pending && c.idle(p.DeliveredAt) < k.minIdle:
+	case entries == nil, !pending && !k.force, pending && !c.idleFor(p, k.minIdle):
 		return
 	case !pending:
 		p.Deliveries = 1
@@ -173,13 +213,12 @@ func (c *call) claim(k *claim, id collection.ID) {
 	if k.justID {
 		k.claimed = append(k.claimed, id.String())
 	} else {
-		k.claimed, p.Deliveries = append(k.claimed, entryReply(entries[0])), p.Deliveries+1
+		k.claimed, p.Deliveries = append(k.claimed, entryReply(entries[0])), oneMore(p.Deliveries)
 	}
-	if p.Consumer, p.DeliveredAt = c.args[3], k.at; k.deliveries >= 0 {
+	if k.deliveries >= 0 {
 		p.Deliveries = k.deliveries
 	}
-	k.group.Assign(p)
-	k.group.PutConsumer(collection.Consumer{Name: p.Consumer, SeenAt: c.now()})
+	k.group.Assign(collection.Pending{ID: id, Consumer: c.args[3], DeliveredAt: k.at, Deliveries: p.Deliveries})
 }
 
 func xclaim(c *call) any {
@@ -196,12 +235,12 @@ func xclaim(c *call) any {
 	for _, id := range ids {
 		c.claim(k, id)
 	}
-	changes := len(k.claimed) + len(k.deleted)
-	if last.Compare(k.group.Last) > 0 {
-		k.group.Last, changes = last, changes+1
+	advances := last.Compare(k.group.Last) > 0
+	if advances {
+		k.group.Last = last
 		k.group.Put()
 	}
-	c.saveIf(changes, k.group.Stream.Collection, "")
+	c.saveAttempt(k.group, c.args[3], k.claimed != nil, advances || k.deleted != nil)
 	return k.claimed
 }
 
@@ -254,6 +293,6 @@ func xautoclaim(c *call) any {
 		}
 		c.claim(k, p.ID)
 	}
-	c.saveIf(len(k.claimed)+len(k.deleted), k.group.Stream.Collection, "")
+	c.saveAttempt(k.group, c.args[3], k.claimed != nil, k.deleted != nil)
 	return []any{next.String(), k.claimed, k.deleted}
 }

@@ -1,14 +1,14 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 )
 
 func xinfo(c *call) any {
-	what, s := subcommand(c.args), c.stream(c.args[2])
-	require(c.existed(s.Collection), errNoKey)
+	what, s := subcommand(c.args), c.existingStream(c.args[2])
 	switch what {
 	case "groups":
 		return each(s.Groups(), func(g *collection.Group) any {
@@ -17,7 +17,11 @@ func xinfo(c *call) any {
 	case "consumers":
 		g := c.namedGroup(s)
 		return each(g.Consumers(), func(k collection.Consumer) any {
-			return Map{"name", k.Name, "pending", g.PendingOf(k.Name).Len(), "idle", c.idle(k.SeenAt)}
+			inactive := -1
+			if k.ActiveAt != 0 {
+				inactive = c.idle(k.ActiveAt)
+			}
+			return Map{"name", k.Name, "pending", g.PendingOf(k.Name).Len(), "idle", c.idle(k.SeenAt), "inactive", inactive}
 		})
 	}
 	return c.describeStream(s, c.args[3:])
@@ -33,9 +37,13 @@ func (c *call) describeStream(s collection.Stream, w words) Map {
 		return each(s.Range(collection.ID{}, collection.MaxID, count, reverse), entryReply)
 	}
 	blocks := (s.Len() + trimBlock - 1) / trimBlock // there is no radix tree, but clients expect its size
+	p := s.Producers(c.now())
+	producers, messages := p.Count()
 	out := Map{
 		"length", s.Len(), "radix-tree-keys", blocks, "radix-tree-nodes", blocks,
 		"last-generated-id", h.Last.String(), "max-deleted-entry-id", h.MaxDeleted.String(), "entries-added", h.Added, "recorded-first-entry-id", s.First().String(),
+		"idmp-duration", p.DurationSeconds, "idmp-maxsize", p.MaxMessages,
+		"pids-tracked", producers, "iids-tracked", messages, "iids-added", p.Added, "iids-duplicates", p.Duplicates,
 	}
 	if len(w) == 0 {
 		return append(out, "groups", len(s.Groups()), "first-entry", append(entries(1, false), nil)[0], "last-entry", append(entries(1, true), nil)[0])
@@ -52,7 +60,7 @@ func describeGroup(g *collection.Group, count int) Map {
 	consumers := each(g.Consumers(), func(k collection.Consumer) any {
 		own := g.PendingOf(k.Name)
 		pending := each(own.From(collection.ID{}, count), func(p collection.Pending) any { return []any{p.ID.String(), p.DeliveredAt, p.Deliveries} })
-		return Map{"name", k.Name, "seen-time", k.SeenAt, "pel-count", own.Len(), "pending", pending}
+		return Map{"name", k.Name, "seen-time", k.SeenAt, "active-time", cmp.Or(k.ActiveAt, -1), "pel-count", own.Len(), "pending", pending}
 	})
 	return slices.Concat(Map{"name", g.Name}, progressOf(g), Map{"pel-count", g.Pending().Len(), "pending", pending, "consumers", consumers})
 }

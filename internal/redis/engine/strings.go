@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"math"
 	"slices"
 	"strings"
@@ -33,15 +32,15 @@ func getrange(c *call) any {
 	return value[from:to]
 }
 
-// setting is what the options of SET and GETEX say.
+// setting is what the options of SET and its kin say.
 type setting struct {
 	// unit is the name of the option that says when the value expires, and amount its argument.
 	unit   string
 	amount []byte
 	when   When
-	// old asks for the value before. equal, unless it is nil, is what that must be.
-	old   bool
-	equal []byte
+	// old asks for the value before. That must meet the comparison, unless this has no option.
+	old bool
+	comparison
 }
 
 // expiryOption reads an option that says when the value expires. Of those without an argument, a command has only one.
@@ -96,28 +95,33 @@ func (c *call) moment(text []byte, seconds, fromNow bool) (_ Expiry, at int64) {
 	return Expiry{After: n}, now + n
 }
 
+// presenceOption takes the next word if it is NX or XX.
+func (s *setting) presenceOption(w *words) bool {
+	when := IfAbsent
+	if w.has("xx", 0) {
+		when = IfPresent
+	} else if !w.has("nx", 0) {
+		return false
+	}
+	require(s.when == Always || s.when == when, ErrSyntax)
+	s.when = when
+	return true
+}
+
 func set(c *call) any {
 	var s setting
-	condition := func(when When) {
-		require(s.when == Always || s.when == when, ErrSyntax)
-		s.when = when
-	}
 	for w := words(c.args[3:]); len(w) > 0; {
-		switch {
-		case w.has("nx", 0):
-			condition(IfAbsent)
-		case w.has("xx", 0):
-			condition(IfPresent)
-		case w.has("get", 0):
-			s.old = true
-		case w.has("ifeq", 1):
-			require(s.equal == nil || bytes.Equal(s.equal, w[0]), ErrSyntax)
-			s.equal = present(w.next())
+		switch option := comparisonOption(w[0]); {
+		case s.presenceOption(&w), w.flag("get", &s.old):
+		case option != "":
+			require(s.option == "" || s.option == option, ErrSyntax)
+			w.next()
+			s.comparison = comparison{option, w.next()}
 		default:
 			s.expiryOption(&w, "keepttl")
 		}
 	}
-	require(s.equal == nil || s.when == Always, ErrSyntax)
+	require(s.option == "" || s.when == Always, ErrSyntax)
 	return c.setString(c.args[2], s)
 }
 
@@ -127,7 +131,7 @@ func traitsOfSet(traits Traits, args [][]byte) Traits {
 		switch {
 		case is(word, "get"):
 			traits = traits&^Plain | Edits | ShowsOld
-		case is(word, "ifeq"):
+		case comparisonOption(word) != "":
 			traits = traits&^Plain | Edits
 		case is(word, "nx"), is(word, "xx"), is(word, "keepttl"):
 			traits &^= Plain
@@ -143,11 +147,11 @@ func (c *call) setString(value []byte, s setting) any {
 	if past {
 		op.Verb = Delete
 	}
-	if !s.old && s.equal == nil {
+	if !s.old && s.option == "" {
 		return orNull(OK, c.operate(op)[0].Done)
 	}
 	before := c.text(op.Key).Value
-	stores := (s.when == Always || before != nil == (s.when == IfPresent)) && (s.equal == nil || before != nil && bytes.Equal(before, s.equal))
+	stores := (s.when == Always || before != nil == (s.when == IfPresent)) && (s.option == "" || s.holds(before))
 	if op.When = Always; stores {
 		c.operate(op)
 	}
@@ -173,12 +177,6 @@ func getdel(c *call) any {
 	return bulk(before)
 }
 
-// delifeq deletes a key if it has a value. So a lock is released by its holder alone.
-func delifeq(c *call) any {
-	value := c.text(c.args[1]).Value
-	return value != nil && bytes.Equal(value, c.args[2]) && getdel(c) != nil
-}
-
 func getex(c *call) any {
 	var s setting
 	for w := words(c.args[2:]); len(w) > 0; {
@@ -199,10 +197,10 @@ func traitsOfGetex(traits Traits, args [][]byte) Traits {
 }
 
 // pairsToStore returns the operations of MSET. If it names a key twice, the last value wins.
-func (c *call) pairsToStore() (ops []Operation) {
-	c.requireArity(len(c.args)%2 == 1)
+func (c *call) pairsToStore(keysAndValues [][]byte) (ops []Operation) {
+	c.requireArity(len(keysAndValues)%2 == 0)
 	places := map[string]int{}
-	for pair := range slices.Chunk(c.args[1:], 2) {
+	for pair := range slices.Chunk(keysAndValues, 2) {
 		if at, twice := places[string(pair[0])]; twice {
 			ops[at].Value = pair[1]
 		} else {
@@ -213,12 +211,12 @@ func (c *call) pairsToStore() (ops []Operation) {
 }
 
 func mset(c *call) any {
-	c.operate(c.pairsToStore()...)
+	c.operate(c.pairsToStore(c.args[1:])...)
 	return OK
 }
 
 func msetnx(c *call) any {
-	ops := c.pairsToStore()
+	ops := c.pairsToStore(c.args[1:])
 	if len(c.args) == 3 {
 		return setnx(c)
 	}
@@ -228,6 +226,43 @@ func msetnx(c *call) any {
 func traitsOfMsetnx(traits Traits, args [][]byte) Traits {
 	if len(args) == 3 {
 		return traits | Direct
+	}
+	return traits
+}
+
+func msetex(c *call) any {
+	n := integerIn(c.args[1], 1, math.MaxInt32, "ERR invalid numkeys value")
+	require(2+2*n <= len(c.args), "ERR wrong number of key-value pairs")
+	var s setting
+	for w := words(c.args[2+2*n:]); len(w) > 0; {
+		if !s.presenceOption(&w) {
+			s.expiryOption(&w, "keepttl")
+		}
+	}
+	expiry, past := c.expiry(s)
+	ops := c.pairsToStore(c.args[2:][:2*n])
+	for i := range ops {
+		if s.when != Always && c.exists(ops[i].Key) != (s.when == IfPresent) {
+			return false
+		}
+		ops[i].Expiry = expiry
+		if past {
+			ops[i].Verb = Delete
+		}
+	}
+	c.operate(ops...)
+	return true
+}
+
+// traitsOfMsetex returns the traits of MSETEX with its options.
+func traitsOfMsetex(traits Traits, args [][]byte) Traits {
+	n, _ := Integer(args[1])
+	if n < 1 || n > int64(len(args)-2)/2 {
+		return traits
+	}
+	readsFirst := func(word []byte) bool { return is(word, "nx") || is(word, "xx") || is(word, "keepttl") }
+	if slices.ContainsFunc(args[2+2*n:], readsFirst) {
+		return traits&^(Plain|Blind|KeyByKey) | Edits
 	}
 	return traits
 }

@@ -92,17 +92,25 @@ func (a Area) Has(p Point) bool {
 	return a.Center.Meters(corner) <= a.Height/2 && corner.Meters(p) <= a.Width/2
 }
 
+// margin is more than a cell, in degrees.
+const margin = 1e-5
+
 // Cover yields up to 16 ranges [from, to) of scores that have all points of the area, and one for the points at the upper bounds.
 func (a Area) Cover(yield func(from, to float64) bool) {
-	const margin = 1e-5 // more than a cell
 	high := min(a.Height/2/earthMeters/radian, 180) + margin
 	south, north := max(a.Center.Latitude-high, -MaxLatitude), min(a.Center.Latitude+high, MaxLatitude)
 	// By the haversine formula, points differ most in longitude where the parallels are shortest.
 	sine := math.Sin(min(a.Width/4/earthMeters, math.Pi/2)) / math.Cos(max(-south, north)*radian)
 	wide := 2*math.Asin(min(sine, 1))/radian + margin
+	cover(Point{a.Center.Longitude - wide, south}, Point{a.Center.Longitude + wide, north}, yield)
+}
+
+// cover is Cover for the box between two corners, whose longitudes may be beyond the 180th meridian.
+func cover(southwest, northeast Point, yield func(from, to float64) bool) {
 	// Columns begin one turn further east, so that none is negative.
-	west, east := cell(a.Center.Longitude-wide+720, MaxLongitude), cell(a.Center.Longitude+wide+720, MaxLongitude)
-	bottom, top := cell(south, MaxLatitude), min(cell(north, MaxLatitude), 1<<cellBits-1)
+	west, east := cell(southwest.Longitude+720, MaxLongitude), cell(northeast.Longitude+720, MaxLongitude)
+	bottom, top := cell(southwest.Latitude, MaxLatitude), min(cell(northeast.Latitude, MaxLatitude), 1<<cellBits-1)
+	bottom = min(bottom, top)
 	shift := 0
 	for shift < cellBits && (east>>shift-west>>shift > 3 || top>>shift-bottom>>shift > 3) {
 		shift++

@@ -145,7 +145,7 @@ func command(a lua.Args) lua.Value {
 	args, size := make([][]byte, len(a.Values)), 0
 	for i, v := range a.Values {
 		if n, ok := v.(float64); ok {
-			v = lua.FormatNumber(n, 17)
+			v = FormatDouble(n)
 		}
 		text, ok := v.(string)
 		if !ok {

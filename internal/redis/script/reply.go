@@ -98,7 +98,7 @@ func (w *replyWriter) scalar(table *lua.Table) bool {
 	} else if text, ok := t.Get(table, "ok").(string); ok {
 		w.line("+", lua.CString(text))
 	} else if n, ok := t.Get(table, "double").(float64); ok {
-		w.inThree(",", lua.FormatNumber(n, 17))
+		w.inThree(",", FormatDouble(n))
 	} else if text, ok := t.Get(table, "big_number").(string); ok {
 		w.inThree("(", oneLine.Replace(text))
 	} else if verbatim, ok := t.Get(table, "verbatim_string").(*lua.Table); ok {
