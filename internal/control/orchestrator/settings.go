@@ -82,6 +82,11 @@ func updateSettings(s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (se
 			return u, err
 		}
 	}
+	if next.RedisVersion != "" {
+		if err := t.NeedVersion(topology.VersionRedis8, topology.KeyRedisVersion); err != nil {
+			return u, err
+		}
+	}
 	if next.Regions != t.Settings.Regions && changing(s) {
 		return u, kverror.Errorf(codes.FailedPrecondition, "RING_CHANGING", "regions cannot change during an operation: see kvctl operation ls")
 	}

@@ -57,6 +57,8 @@ type Settings struct {
 	Database0 string
 	// SentinelNames is for MasterNames.
 	SentinelNames string
+	// RedisVersion is for Topology.RedisVersion. Empty: the one that fits the cluster.
+	RedisVersion string
 	// RedisValueBytes is for ValueBytes.
 	RedisValueBytes int
 	// MaxCommandBytes is for CommandBytes. MaxCommandTime bounds a command, script or transaction of Redis in all, and MaxScriptTime a

@@ -41,6 +41,7 @@ const (
 const (
 	KeyDatabase0       = "redis.database_0"
 	KeySentinelNames   = "redis.sentinel_names"
+	KeyRedisVersion    = "redis.version"
 	KeyRedisValueBytes = "redis.max_value_bytes"
 	KeyMaxCommandBytes = "redis.max_command_bytes"
 	KeyMaxCommandTime  = "redis.max_command_time"
@@ -97,6 +98,7 @@ var settingKeys = []Setting{
 	{"backup.continuous", "off", choice("off or on", Off, On), func(s *Settings) any { return &s.Backup.Continuous }, "on: archive the changes of namespaces with a feed every minute, for restores to a point in time", effectLeader},
 	{KeyDatabase0, empty, words, func(s *Settings) any { return &s.Database0 }, "the conditional namespace that Redis clients use as database 0; -: the namespace default; a new cluster creates and uses redis", effectAtOnce},
 	{KeySentinelNames, "mymaster", words, func(s *Settings) any { return &s.SentinelNames }, "master names that Redis clients in Sentinel mode may ask for, separated by commas", effectAtOnce},
+	{KeyRedisVersion, empty, redisVersion, func(s *Settings) any { return &s.RedisVersion }, "the version of Redis that HELLO, INFO and scripts report, such as 8.4.0; it changes no command; -: " + redisVersionOfCommands, effectAtOnce},
 	{KeyRedisValueBytes, "0", size(0, HardMaxValue, fmt.Sprintf("0 to %d", HardMaxValue)), func(s *Settings) any { return &s.RedisValueBytes }, "maximum size of a value in namespaces of the kind redis, if larger than max_value_bytes; 16MiB in a new cluster", effectWrites},
 	{KeyMaxCommandBytes, "0", size(0, math.MaxInt64, "0 or more"), func(s *Settings) any { return &s.MaxCommandBytes }, "memory that one Redis command, script or transaction within a partition may use; 0: a quarter of the node's memory", effectAtOnce},
 	{KeyMaxCommandTime, "1m", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxCommandTime }, "how long one Redis command, script or transaction may run while its partition waits", effectAtOnce},

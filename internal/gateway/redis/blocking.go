@@ -36,6 +36,8 @@ func (c *call) block() any {
 	ctx, cancel := context.WithDeadline(c.stopping, began.Add(duration(cmp.Or(blocked.TimeoutMillis, math.MaxInt64))))
 	defer cancel()
 	defer c.in.watch(cancel)()
+	ctx, endUnblockable := c.unblockable(ctx)
+	defer endUnblockable()
 	defer c.blocks()()
 	for c.waitUnlocked(ctx, w, blocked.RetryMillis(len(c.args))) {
 		r, err = c.tryKeys(keys, true)
@@ -45,6 +47,9 @@ func (c *call) block() any {
 		}
 	}
 	inVain = true
+	if reply := unblockedReply(ctx); reply != nil {
+		return reply
+	}
 	if c.done = ctx.Err() == context.Canceled; c.done { // if the node stops, the client connects to another
 		return engine.Encoded(nil)
 	}

@@ -35,7 +35,7 @@ type call struct {
 	ahead *readResult
 }
 
-// sessionCommands returns the functions of the commands with the trait engine.Connection.
+// sessionCommands returns the functions of the commands with the trait engine.Connection. If only a subcommand has that, its name counts.
 func sessionCommands() map[string]func(*call) any {
 	return map[string]func(*call) any{
 		"auth": auth, "hello": hello, "quit": quit, "reset": reset, "select": selectNamespace,
@@ -43,7 +43,8 @@ func sessionCommands() map[string]func(*call) any {
 		"subscribe": subscribe, "psubscribe": subscribe, "ssubscribe": subscribe, "sunsubscribe": unsubscribe, "unsubscribe": unsubscribe, "punsubscribe": unsubscribe, "pubsub": pubsubCommand,
 		"wait": wait, "script": scriptCommand,
 		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug, "sentinel": sentinel, "role": role,
-		"slowlog": slowlogCommand,
+		"slowlog": slowlogCommand, "commandlog": commandlog, "latency": latency, "monitor": monitorCommand, "acl": acl,
+		"function|kill": killScripts,
 	}
 }
 
@@ -52,7 +53,15 @@ type session struct{ *call }
 
 // Serve implements engine.Session.
 func (s session) Serve(cmd *engine.Command, args [][]byte) any {
-	return s.functions[cmd.Name](&call{conn: s.conn, def: cmd, args: args})
+	return (&call{conn: s.conn, def: cmd, args: args}).serveBySession()
+}
+
+func (c *call) serveBySession() any {
+	if serve := c.functions[c.def.Name]; serve != nil {
+		return serve(c)
+	}
+	name, _ := c.def.Form(c.args)
+	return c.functions[name](c)
 }
 
 // MayPublish implements engine.Session.
@@ -75,16 +84,21 @@ func (c *call) run() {
 	if def != nil && def.Name == "select" && def.Fits(c.args) && c.queue == nil {
 		c.selectFailed = true // whatever refuses it
 	}
-	queues := c.queue != nil && !def.TraitsOf(c.args).Has(engine.Immediate)
+	traits := def.TraitsOf(c.args)
+	queues := c.queue != nil && !traits.Has(engine.Immediate)
 	var reply any
 	switch refused := c.check(); {
 	case refused != "":
 		reply = refused
 	case queues:
 		reply = c.enqueue()
-	case def.Has(engine.Connection):
-		reply = c.functions[def.Name](c)
+	case def.AsksForHelp(c.args):
+		reply = def.Help()
+	case traits.Has(engine.Connection):
+		reply = c.serveBySession()
 		c.showState()
+	case traits.Has(engine.Libraries):
+		reply = c.serveLibraries()
 	case c.onlyListens() && len(c.args) <= 2: // PING has the form of a message then
 		reply = []any{"pong", bytes.Join(c.args[1:], nil)}
 	default:

@@ -24,6 +24,8 @@ type clientState struct {
 	User, Namespace, Name, Library                        string
 	Database, Protocol, Channels, Patterns, ShardChannels int32
 	Redirect                                              int64
+	LibraryVersion, Capabilities                          string
+	Monitors                                              bool
 }
 
 // activity is what changes with each command. Others may read it.
@@ -33,12 +35,15 @@ type activity struct {
 	lastSeconds                            atomic.Int64
 	queued, queuedBytes                    atomic.Int32
 	input, inputBuffer, arguments, replies atomic.Int32
+	// unblock is set while the client waits for keys.
+	unblock atomic.Pointer[context.CancelCauseFunc]
 }
 
 // showState has others see what the client has set.
 func (c *conn) showState() {
 	c.locate()
 	s := &clientState{Namespace: c.namespace, Name: c.name, Library: c.library, Database: int32(c.database.Index()), Protocol: int32(c.protocol()), Redirect: c.redirection()}
+	s.LibraryVersion, s.Capabilities, s.Monitors = c.libraryVersion, c.capabilities, c.monitoring != nil
 	if c.caller != nil {
 		s.User = c.caller.Who().User
 	}
@@ -91,6 +96,7 @@ func (c *conn) describe() *roster.Client {
 	return &roster.Client{
 		Id: c.id, Address: c.transport.RemoteAddr().String(), LocalAddress: c.transport.LocalAddr().String(), User: s.User, Namespace: s.Namespace, Database: s.Database,
 		Name: s.Name, Library: s.Library, Protocol: s.Protocol, Channels: s.Channels, Patterns: s.Patterns, ShardChannels: s.ShardChannels, Redirect: s.Redirect,
+		LibraryVersion: s.LibraryVersion, Capabilities: s.Capabilities, Monitors: s.Monitors,
 		Queued: a.queued.Load(), Blocked: a.blocked.Load(), LastCommand: cmp.Or(a.command.Load(), &engine.Command{Name: "NULL"}).Name,
 		AgeSeconds: int64(time.Since(c.begun).Seconds()), IdleSeconds: time.Now().Unix() - a.lastSeconds.Load(),
 		InputBytes: int64(a.input.Load()), InputBufferBytes: int64(a.inputBuffer.Load()), ArgumentBytes: int64(a.arguments.Load()),
@@ -157,105 +163,82 @@ func typeOfClient(c *roster.Client) string {
 	return "normal"
 }
 
-// clientFilter returns the filter for an option of CLIENT LIST or KILL.
-func clientFilter(option, value string) (func(*roster.Client) bool, engine.Error) {
-	field := map[string]func(*roster.Client) string{
-		"id": func(c *roster.Client) string { return strconv.FormatInt(c.GetId(), 10) }, "type": typeOfClient,
-		"addr": (*roster.Client).GetAddress, "laddr": (*roster.Client).GetLocalAddress,
-		"user": func(c *roster.Client) string { return cmp.Or(c.GetUser(), "default") },
-	}[option]
-	switch id, _ := engine.Integer([]byte(value)); {
-	case field == nil:
-		return nil, errSyntax
-	case option == "id" && id < 1:
-		return nil, "ERR client-id should be greater than 0"
-	case option == "type":
-		if value = strings.ToLower(value); !slices.Contains([]string{"normal", "pubsub", "master", "replica", "slave"}, value) {
-			return nil, engine.Errorf("ERR Unknown client type '%.128s'", value)
-		}
-	}
-	return func(c *roster.Client) bool { return field(c) == value }, ""
-}
-
 func (c *call) listClients() any {
-	var filters []func(*roster.Client) bool
-	if n := len(c.args); n > 2 {
-		option := strings.ToLower(string(c.args[2]))
-		if !(option == "type" && n == 4 || option == "id" && n > 3) {
-			return errSyntax
-		}
-		for _, value := range c.args[3:] {
-			filter, refused := clientFilter(option, string(value))
-			if filters = append(filters, filter); refused != "" {
-				return refused
-			}
-		}
+	filter, refused := parseClientFilter(c.args[2:], false)
+	if refused != "" {
+		return refused
 	}
 	all, refused := c.askAll(&roster.Request{List: true})
 	if refused != "" {
 		return refused
 	}
 	var lines strings.Builder
-	for _, one := range all {
-		if filters == nil || slices.ContainsFunc(filters, func(wants func(*roster.Client) bool) bool { return wants(one) }) {
-			lines.WriteString(lineOf(one))
-		}
+	for _, one := range filter.apply(all, c.id) {
+		lines.WriteString(lineOf(one))
 	}
 	return engine.Verbatim(lines.String())
 }
 
-// killClients serves CLIENT KILL. That takes the right to write in the namespace of the other client, unless it has the same user.
+// mayDisturb returns why the caller may not kill or unblock a client, or "". That takes the right to write in the namespace of the client,
+// unless it has the same user.
+func (c *call) mayDisturb(other *roster.Client, method string) (refused engine.Error) {
+	if other.GetUser() != c.caller.Who().User {
+		_, refused = c.channelsOf(other.GetNamespace(), method, []byte(other.GetAddress()), topology.Write)
+	}
+	return refused
+}
+
 func (c *call) killClients() any {
-	options, byAddress, skipsMe := c.args[2:], len(c.args) == 3, len(c.args) > 3
+	options, byAddress := c.args[2:], len(c.args) == 3
 	if byAddress {
 		options = [][]byte{[]byte("addr"), c.args[2]}
-	} else if len(options)%2 == 1 {
-		return errSyntax
+	}
+	filter, refused := parseClientFilter(options, !byAddress)
+	if refused != "" {
+		return refused
 	}
 	all, refused := c.askAll(&roster.Request{List: true})
-	for ; len(options) > 0 && refused == ""; options = options[2:] {
-		var wants func(*roster.Client) bool
-		if option, value := strings.ToLower(string(options[0])), strings.ToLower(string(options[1])); option == "skipme" && (value == "yes" || value == "no") {
-			skipsMe = value == "yes"
-		} else if wants, refused = clientFilter(option, string(options[1])); refused == "" {
-			all = slices.DeleteFunc(all, func(one *roster.Client) bool { return !wants(one) })
-		}
+	if refused != "" {
+		return refused
 	}
 	request, me := &roster.Request{}, 0
-	for i := 0; i < len(all) && refused == ""; i++ {
-		if all[i].GetUser() != c.caller.Who().User {
-			_, refused = c.channelsOf(all[i].GetNamespace(), "KillClient", []byte(all[i].GetAddress()), topology.Write)
+	for _, one := range filter.apply(all, c.id) {
+		if refused := c.mayDisturb(one, "KillClient"); refused != "" {
+			return refused
 		}
-		if all[i].GetId() != c.id {
-			request.Kill = append(request.Kill, all[i].GetId())
-		} else if !skipsMe {
+		if one.GetId() == c.id {
 			me = 1
+		} else {
+			request.Kill = append(request.Kill, one.GetId())
 		}
 	}
-	if refused == "" {
-		all, refused = c.askAll(request)
-	}
+	killed, refused := c.askAll(request)
 	switch {
 	case refused != "":
 		return refused
-	case byAddress && len(all)+me == 0:
+	case byAddress && len(killed)+me == 0:
 		return engine.Error("ERR No such client")
 	}
-	if c.done = me == 1; byAddress {
+	c.done = me == 1
+	if byAddress {
 		return engine.OK
 	}
-	return len(all) + me
+	return len(killed) + me
+}
+
+func flagsOfClient(c *roster.Client) string {
+	flags := ""
+	for i, set := range []bool{c.GetMonitors(), typeOfClient(c) == "pubsub", c.GetQueued() >= 0, c.GetBlocked(), c.GetRedirect() >= 0} {
+		if set {
+			flags += "OPxbt"[i : i+1]
+		}
+	}
+	return cmp.Or(flags, "N")
 }
 
 // lineOf returns a line of CLIENT LIST. Some libraries fail if a field is missing, or is not a number. No reply waits in a list, since the
 // connection writes each before it goes on.
 func lineOf(c *roster.Client) string {
-	flags := ""
-	for i, set := range []bool{typeOfClient(c) == "pubsub", c.GetQueued() >= 0, c.GetBlocked(), c.GetRedirect() >= 0} {
-		if set {
-			flags += "Pxbt"[i : i+1]
-		}
-	}
 	user := strings.Map(func(r rune) rune {
 		if r <= ' ' || r == '=' {
 			return '_' // it would end the field
@@ -264,11 +247,11 @@ func lineOf(c *roster.Client) string {
 	}, c.GetUser())
 	var line strings.Builder
 	for field := range slices.Chunk([]any{
-		"id", c.GetId(), "addr", c.GetAddress(), "laddr", c.GetLocalAddress(), "name", c.GetName(), "age", c.GetAgeSeconds(), "idle", c.GetIdleSeconds(), "flags", cmp.Or(flags, "N"),
+		"id", c.GetId(), "addr", c.GetAddress(), "laddr", c.GetLocalAddress(), "name", c.GetName(), "age", c.GetAgeSeconds(), "idle", c.GetIdleSeconds(), "flags", flagsOfClient(c),
 		"db", c.GetDatabase(), "sub", c.GetChannels(), "psub", c.GetPatterns(), "ssub", c.GetShardChannels(), "multi", c.GetQueued(),
 		"qbuf", c.GetInputBytes(), "qbuf-free", c.GetInputBufferBytes() - c.GetInputBytes(), "argv-mem", c.GetArgumentBytes(), "multi-mem", c.GetQueuedBytes(),
 		"obl", 0, "oll", 0, "omem", c.GetOutputBufferBytes(), "tot-mem", c.GetInputBufferBytes() + c.GetOutputBufferBytes() + c.GetQueuedBytes(), "cmd", c.GetLastCommand(),
-		"user", user, "redir", c.GetRedirect(), "resp", c.GetProtocol(), "lib-name", c.GetLibrary(),
+		"user", user, "redir", c.GetRedirect(), "resp", c.GetProtocol(), "lib-name", c.GetLibrary(), "lib-ver", c.GetLibraryVersion(),
 	}, 2) {
 		fmt.Fprintf(&line, " %s=%v", field...)
 	}
@@ -276,54 +259,65 @@ func lineOf(c *roster.Client) string {
 }
 
 func clientCommand(c *call) any {
-	n := len(c.args)
-	switch what := strings.ToLower(string(c.args[1])); {
-	case what == "id" && n == 2:
+	switch strings.ToLower(string(c.args[1])) {
+	case "id":
 		return c.id
-	case what == "getname" && n == 2:
+	case "getname":
 		if c.name == "" {
 			return nil
 		}
 		return c.name
-	case what == "setname" && n == 3:
+	case "setname":
 		if !isName(c.args[2]) {
 			return badName(c.args[2])
 		}
 		c.name = string(c.args[2])
-		return engine.OK
-	case what == "setinfo" && n == 4:
-		if !isName(c.args[3]) {
-			return badName(c.args[3])
+	case "setinfo":
+		return c.setClientInfo()
+	case "capa": // Valkey ignores those that it does not know
+		if slices.ContainsFunc(c.args[2:], func(name []byte) bool { return strings.EqualFold(string(name), "redirect") }) {
+			c.capabilities = "r"
 		}
-		switch strings.ToLower(string(c.args[2])) {
-		case "lib-name":
-			c.library = string(c.args[3])
-		case "lib-ver":
-		default:
-			return engine.Errorf("ERR Unrecognized option '%.128s'", c.args[2])
+	case "no-evict", "no-touch":
+		if !slices.Contains([]string{"on", "off"}, strings.ToLower(string(c.args[2]))) {
+			return errSyntax
 		}
-		return engine.OK
-	case (what == "no-evict" || what == "no-touch") && n == 3 && !slices.Contains([]string{"on", "off"}, strings.ToLower(string(c.args[2]))):
-		return errSyntax
-	case (what == "no-evict" || what == "no-touch") && n == 3, what == "reply" && n == 3 && strings.EqualFold(string(c.args[2]), "on"):
-		return engine.OK
-	case what == "info" && n == 2:
+	case "unpause": // no client is ever paused
+	case "reply":
+		return c.setReplyMode()
+	case "info":
 		me := c.describe()
 		me.LastCommand = "client|info"
 		return engine.Verbatim(lineOf(me))
-	case what == "list":
+	case "list":
 		return c.listClients()
-	case what == "kill" && n > 2:
+	case "kill":
 		return c.killClients()
-	case what == "tracking" && n > 2:
+	case "unblock":
+		return c.unblockClient()
+	case "tracking":
 		return c.setTracking()
-	case what == "caching" && n == 3:
+	case "caching":
 		return c.setCaching()
-	case what == "getredir" && n == 2:
+	case "getredir":
 		return c.redirection()
-	case what == "trackinginfo" && n == 2:
+	case "trackinginfo":
 		return c.trackingInfo()
-	default:
-		return unknownSubcommand(c.args)
 	}
+	return engine.OK
+}
+
+func (c *call) setClientInfo() any {
+	if !isName(c.args[3]) {
+		return badName(c.args[3])
+	}
+	switch strings.ToLower(string(c.args[2])) {
+	case "lib-name":
+		c.library = string(c.args[3])
+	case "lib-ver":
+		c.libraryVersion = string(c.args[3])
+	default:
+		return engine.Errorf("ERR Unrecognized option '%.128s'", c.args[2])
+	}
+	return engine.OK
 }

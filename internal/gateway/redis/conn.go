@@ -33,11 +33,13 @@ type conn struct {
 	// waiting are the sizes of large replies that out has.
 	waiting []int
 
-	id      int64
-	begun   time.Time
-	resp3   bool
-	name    string
-	library string
+	id    int64
+	begun time.Time
+	resp3 bool
+	name  string
+	// library, libraryVersion and capabilities are what the client has said about itself.
+	library, libraryVersion, capabilities string
+	replies                               replyMode
 	// caller is nil until the client has logged in.
 	caller *access.Caller
 	// chosen is the namespace of SELECT, or "" for the caller's home. namespace is the one in use by the topology located.
@@ -61,6 +63,8 @@ type conn struct {
 	turn    turn
 	// listener is set from the first subscription on.
 	listener *listener
+	// monitoring is set after MONITOR.
+	monitoring *monitoring
 	// tracker is set while tracking is on. caching is set from CLIENT CACHING YES until after the next command or transaction.
 	tracker  *tracker
 	caching  bool
@@ -93,13 +97,14 @@ func (c *conn) serve() {
 	defer c.in.close()
 	defer c.endReplies()
 	defer c.stopListening()
+	defer c.stopMonitoring()
 	defer c.endTransaction()
 	c.forget()
 	c.showState()
 	c.showActivity(nil)
 	defer c.enroll(c)()
 	for !c.done && c.stopping.Err() == nil {
-		c.in.keep = c.queue != nil || len(c.watches) > 0 || c.listener.count() > 0 || c.tracker != nil
+		c.in.keep = c.queue != nil || len(c.watches) > 0 || c.listener.count() > 0 || c.tracker != nil || c.monitoring != nil
 		c.unlockWrites()
 		commands, err := c.in.next(ctx)
 		c.lockWrites()
@@ -141,7 +146,9 @@ func (c *conn) runWithinBudget(commands [][][]byte) error {
 // refuse answers a command that was dropped without a look at it.
 func (c *conn) refuse(cause error) {
 	refusal := (&call{conn: c}).reported(errorReply(cause))
-	c.send(refusal)
+	if !c.dropsReply(nil) {
+		c.send(refusal)
+	}
 	if c.queue != nil {
 		c.breakTransaction(refusal)
 	}
@@ -250,6 +257,7 @@ func (c *conn) begin(commands [][][]byte) {
 // run runs commands at once, and appends their replies in order.
 func (c *conn) run(commands [][][]byte) error {
 	c.begin(commands)
+	c.report(commands)
 	if def := engine.Find(commands[0]); def == nil || def.Name != "client" {
 		defer func() { c.caching = c.caching && c.queue != nil }()
 	}
@@ -323,8 +331,16 @@ func (c *conn) call(args [][]byte) call {
 	return call{conn: c, def: engine.Find(args), args: args}
 }
 
-// take takes over the reply of a call.
+// take takes over the reply of a command, if the client wants it.
 func (c *conn) take(done *call) {
+	if c.dropsReply(done.def) {
+		done.reply = nil
+	}
+	c.keep(done)
+}
+
+// keep takes over what a call has left: its reply, the memory for that, and its writes.
+func (c *conn) keep(done *call) {
 	if len(c.out) == 0 && len(done.reply) > cap(c.out) {
 		c.out = done.reply // large values are not copied
 	} else {

@@ -1,36 +1,93 @@
 package redis
 
 import (
+	"bytes"
+	"slices"
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/redis/glob"
 )
 
 // describe answers COMMAND, which clients ask to find the keys in commands, and redis-cli to help people who type.
 func describe(c *call) any {
-	all, what := engine.Commands(), "all"
+	all, what := engine.Commands(), "info"
 	if len(c.args) > 1 {
 		what = strings.ToLower(string(c.args[1]))
 	}
 	switch {
-	case what == "all" && len(c.args) == 1, what == "info" && len(c.args) == 2:
+	case what == "info" && len(c.args) <= 2:
 		return topology.Convert(all, describeCommand)
 	case what == "info":
 		return topology.Convert(c.args[2:], func(name []byte) any { return describeCommand(engine.Find([][]byte{name})) })
-	case what == "count" && len(c.args) == 2:
+	case what == "count":
 		return len(all)
-	case what == "list" && len(c.args) == 2:
-		return topology.Convert(all, func(def *engine.Command) any { return def.Name })
-	case what == "getkeys" && len(c.args) > 2:
-		return keysOf(c.args[2:])
-	case what == "docs":
-		return engine.Map{}
+	case what == "list":
+		return listCommands(c.args[2:])
 	}
-	return unknownSubcommand(c.args)
+	return keysOf(c.args[2:], what == "getkeysandflags")
 }
 
-func keysOf(args [][]byte) any {
+func listCommands(options [][]byte) any {
+	if len(options) == 0 {
+		return commandNames(func(*engine.Command) bool { return true })
+	}
+	if len(options) != 3 || !strings.EqualFold(string(options[0]), "filterby") {
+		return errSyntax
+	}
+	switch strings.ToLower(string(options[1])) {
+	case "module":
+		return []any{}
+	case "aclcat":
+		return commandsIn(options[2])
+	case "pattern":
+		like := bytes.ToLower(options[2])
+		return commandNames(func(def *engine.Command) bool { return glob.Matches(like, []byte(def.Name)) })
+	}
+	return errSyntax
+}
+
+func commandNames(wanted func(*engine.Command) bool) (names []any) {
+	for _, def := range engine.Commands() {
+		if wanted(def) {
+			names = append(names, def.Name)
+		}
+	}
+	return names
+}
+
+// category is one of the ACL categories of Redis.
+type category struct {
+	name string
+	has  func(*engine.Command) bool
+}
+
+// categories are those that follow from the traits of commands.
+var categories = []category{
+	{"read", func(def *engine.Command) bool { return usesKeys(def) && !def.Has(engine.Writes) }},
+	{"write", func(def *engine.Command) bool { return usesKeys(def) && def.Has(engine.Writes) }},
+	{"blocking", func(def *engine.Command) bool { return def.Has(engine.Blocks) }},
+	{"pubsub", isPubsub},
+	{"scripting", func(def *engine.Command) bool { return def.Has(engine.Script|engine.Libraries) || def.Name == "script" }},
+}
+
+func usesKeys(def *engine.Command) bool { return def.NamesKeys() || def.Has(engine.AllKeys) }
+
+func isPubsub(def *engine.Command) bool {
+	return def.Has(engine.Channels) || def.Has(engine.Listens) && def.Has(engine.NoMulti)
+}
+
+// commandsIn returns the names of the commands in a category.
+func commandsIn(name []byte) any {
+	i := slices.IndexFunc(categories, func(in category) bool { return strings.EqualFold(in.name, string(name)) })
+	if i < 0 {
+		return engine.Errorf("ERR Unknown category '%.128s': ACL CAT lists those that Kvasir has", name)
+	}
+	return commandNames(categories[i].has)
+}
+
+func keysOf(args [][]byte, withFlags bool) any {
 	switch def := engine.Find(args); {
 	case def == nil:
 		return engine.Error("ERR Invalid command specified")
@@ -38,9 +95,20 @@ func keysOf(args [][]byte) any {
 		return engine.Error("ERR The command has no key arguments")
 	case !def.Fits(args):
 		return engine.Error("ERR Invalid number of arguments specified for command")
+	case withFlags:
+		flags := keyFlags(def.TraitsOf(args))
+		return topology.Convert(def.Keys(args), func(key []byte) any { return []any{key, flags} })
 	default:
 		return def.Keys(args)
 	}
+}
+
+// keyFlags returns the most that a command may do to any of its keys. The table does not tell the keys of a command apart.
+func keyFlags(traits engine.Traits) engine.Flags {
+	if traits.Has(engine.Writes) {
+		return engine.Flags{"RW", "access", "update"}
+	}
+	return engine.Flags{"RO", "access"}
 }
 
 func describeCommand(def *engine.Command) any {
@@ -50,7 +118,7 @@ func describeCommand(def *engine.Command) any {
 	flags, none := engine.Flags{"readonly"}, engine.Flags{}
 	if def.Has(engine.Writes) {
 		flags[0] = "write"
-	} else if def.Has(engine.Channels) || def.Has(engine.Listens) && def.Has(engine.NoMulti) {
+	} else if isPubsub(def) {
 		flags[0] = "pubsub"
 	}
 	if def.Movable() {

@@ -26,7 +26,7 @@ func newEnv(cfg *Config) engine.Env {
 		t := cfg.Topology()
 		return database.In(t.Namespace(namespace)) && (n == 0 || t.Namespace(namespaceOf(t, fmt.Sprint(n))) == nil)
 	}
-	return engine.Env{Scripts: cfg.Scripts, Cursors: cfg.Cursors, Lookups: cfg.Lookups, HasDatabase: hasDatabase, Receivers: func(ctx context.Context, namespace string, channel []byte) int {
+	return engine.Env{Scripts: cfg.Scripts, Functions: newFunctionCache(cfg), Cursors: cfg.Cursors, Lookups: cfg.Lookups, HasDatabase: hasDatabase, Receivers: func(ctx context.Context, namespace string, channel []byte) int {
 		ns := cfg.Topology().Namespace(namespace)
 		if ns == nil {
 			return 0
@@ -40,6 +40,7 @@ func envIn(env engine.Env, t *topology.Topology, namespace string) *engine.Env {
 	ns := t.Namespace(namespace)
 	env.Namespace, env.MaxValueBytes = namespace, t.Settings.ValueBytes(ns)
 	env.Version = t.Version
+	env.Versions.Redis, env.Versions.Valkey = t.RedisVersion(), t.ValkeyVersion()
 	env.Limits = engine.Limits{Bytes: max(engine.SmallBytes, 3*env.MaxValueBytes), Time: t.Settings.MaxScriptTime, ScriptTime: t.Settings.MaxScriptTime}
 	if ns != nil && ns.HasHeads() {
 		env.Rule, env.Events = ns.Partition, ns.Feed.On()

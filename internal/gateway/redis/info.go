@@ -72,7 +72,7 @@ func (c *call) infoSections() []infoSection {
 	}
 	return []infoSection{
 		{"Server", []any{
-			"redis_version", version, "redis_mode", "standalone", "kvasir_version", c.cfg.Software, "os", runtime.GOOS, "arch_bits", strconv.IntSize,
+			"redis_version", c.cfg.Topology().RedisVersion(), "redis_mode", "standalone", "kvasir_version", c.cfg.Software, "os", runtime.GOOS, "arch_bits", strconv.IntSize,
 			"process_id", os.Getpid(), "run_id", runID(os.Getpid(), c.started.UnixNano(), port), "tcp_port", port, "server_time_usec", now.UnixMicro(),
 			"uptime_in_seconds", int(up.Seconds()), "uptime_in_days", int(up.Hours() / 24),
 		}},

@@ -28,6 +28,7 @@ type Interpreter struct {
 func NewInterpreter(cfg Config) *Interpreter {
 	i := &Interpreter{cfg: cfg, env: newEnv(&cfg)}
 	i.env.Interest = &waiting.Interest{}
+	serveKills(&i.cfg)
 	return i
 }
 

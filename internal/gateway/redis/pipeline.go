@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
+	"github.com/kvasirdb/kvasir/internal/redis/script"
 )
 
 // A round for each command of a pipeline would be slow, above all where commands repeat a key or rely on their order: a job is stored, and
@@ -91,10 +92,10 @@ func (c *conn) unitOf(commands [][][]byte) (u unit, ok bool) {
 	}
 	for _, args := range u.runs {
 		def := engine.Find(args)
-		if def == nil || !def.Fits(args) || def.Has(engine.Connection|engine.AllKeys) {
+		if def == nil || !def.Fits(args) || def.Has(engine.Connection|engine.AllKeys) || def.Name == "function" {
 			return u, false
 		}
-		if def.Has(engine.Script) {
+		if def.Has(engine.Script) && !def.Has(engine.Libraries) {
 			if s, _ := engine.FindScript(c.ctx, c.cfg.Scripts, def, args); s == nil {
 				return u, false
 			}
@@ -124,7 +125,7 @@ type group struct {
 
 // windowOf returns the window with which some commands begin, or nil if joining them gains nothing.
 func (c *conn) windowOf(commands [][][]byte) *window {
-	if len(commands) < 2 || c.queue != nil || c.caller == nil || c.selectFailed || c.onlyListens() || c.db() == nil {
+	if len(commands) < 2 || c.queue != nil || c.replies == skipNext || c.caller == nil || c.selectFailed || c.onlyListens() || c.db() == nil {
 		return nil
 	}
 	publishes := func(args [][]byte) bool { return engine.Find(args).TraitsOf(args).Has(engine.Publishes) }
@@ -204,7 +205,7 @@ func (c *conn) runWindow(w *window) (err error) {
 		}
 	}
 	for _, g := range w.groups {
-		c.take(&g.call)
+		c.keep(&g.call)
 	}
 	c.caching = false
 	return err
@@ -228,6 +229,8 @@ func (g *group) run(by path) {
 		}
 	case errors.Is(err, client.ErrOutcomeUnknown) || asError(err).Code == codes.Unavailable:
 		g.failed = errorReply(err)
+	case err.Error() == script.ErrKilled.Error(): // trying the commands one by one would start the script again
+		g.failed = errorReply(err)
 	default:
 		g.unanswered = err
 	}
@@ -237,6 +240,11 @@ func (g *group) run(by path) {
 func (c *conn) answer(u *unit, each time.Duration) {
 	for _, args := range u.sent {
 		c.metrics.count(engine.Find(args), each)
+	}
+	c.report(u.sent)
+	if c.replies == repliesOff {
+		u.group.reply = nil
+		return
 	}
 	if len(u.sent) > 1 {
 		c.send(engine.OK)

@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/monitor"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
@@ -117,6 +118,7 @@ type Server struct {
 	keyLocks   keyLocks
 	feeds      feeds
 	tracked    tracking.Table
+	monitors   *monitor.Relay
 	primaries  atomic.Pointer[primaries]
 	// views has a sentinelView, and censuses a *census, for the identifiers of the namespaces that clients have asked about.
 	views, censuses sync.Map
@@ -141,6 +143,8 @@ func New(cfg Config) *Server {
 	s.feeds.of = map[uint32]*feed{}
 	s.primaries.Store(&primaries{})
 	cfg.Hub.OnSignal(s.wake)
+	cfg.Hub.OnRequest(unblockRequest, s.unblock)
+	s.monitors = monitor.New(cfg.Hub, s.conns.Go)
 	return s
 }
 
@@ -270,6 +274,7 @@ type metrics struct {
 
 type commandStats struct {
 	calls, nanos atomic.Int64
+	latencies    latencyHistogram
 	counter      func() prometheus.Counter
 }
 
@@ -303,5 +308,6 @@ func (m *metrics) count(def *engine.Command, took time.Duration) {
 	s := m.stats[def]
 	s.calls.Add(1)
 	s.nanos.Add(int64(took))
+	s.latencies.add(took)
 	s.counter().Inc()
 }

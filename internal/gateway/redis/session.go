@@ -1,9 +1,7 @@
 package redis
 
 import (
-	"bytes"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,12 +11,8 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
-	"github.com/kvasirdb/kvasir/internal/redis/glob"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
-
-// version is that of the Redis whose commands and replies these are. Clients look at it to find out what they may use.
-const version = "7.0.15"
 
 // authenticate checks what a client shows. A password alone is a token, and clients that always send a user call it default.
 func (c *call) authenticate(user, password []byte) error {
@@ -74,7 +68,7 @@ func hello(c *call) any {
 		return engine.Error("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time")
 	}
 	c.resp3, c.name = protocol == 3, name
-	return engine.Map{"server", "redis", "version", version, "proto", protocol, "id", c.id, "mode", "standalone", "role", "master", "modules", []any{}}
+	return engine.Map{"server", "redis", "version", c.cfg.Topology().RedisVersion(), "proto", protocol, "id", c.id, "mode", "standalone", "role", "master", "modules", []any{}}
 }
 
 // protocol returns the version of RESP.
@@ -109,7 +103,9 @@ func quit(c *call) any {
 func reset(c *call) any {
 	c.unsubscribeAll()
 	c.stopTracking()
+	c.stopMonitoring()
 	c.push()
+	c.replies, c.libraryVersion, c.capabilities = repliesOn, "", ""
 	c.resp3, c.name, c.library, c.chosen, c.database = false, "", "", "", 0
 	c.selectFailed = false
 	c.endTransaction()
@@ -164,56 +160,10 @@ func selectNamespace(c *call) any {
 }
 
 func unknownSubcommand(args [][]byte) engine.Error {
+	if why := engine.MissingSubcommand(args); why != "" {
+		return why
+	}
 	return engine.Errorf("ERR unknown subcommand '%s'. Try %s HELP.", args[1][:min(len(args[1]), 128)], strings.ToUpper(string(args[0])))
-}
-
-// config answers CONFIG GET, which programs for monitoring and measuring ask, and CONFIG SET of the setting for events.
-func config(c *call) any {
-	if len(c.args) == 4 && strings.EqualFold(string(c.args[1]), "set") && strings.EqualFold(string(c.args[2]), eventsSetting) {
-		return c.setEvents(string(c.args[3]))
-	}
-	if !strings.EqualFold(string(c.args[1]), "get") || len(c.args) < 3 {
-		if len(c.args) > 2 && strings.HasPrefix(strings.ToLower(string(c.args[2])), "maxmemory") {
-			return engine.Errorf("ERR the size of a namespace is not set with CONFIG: use kvctl namespace set %s --max-bytes SIZE --when-full evict", c.namespace)
-		}
-		return engine.Error("ERR settings are changed with kvctl config set, not with CONFIG")
-	}
-	_, limits := c.limits()
-	values := map[string]string{
-		"appendonly": "yes", "save": "", "maxmemory": strconv.FormatUint(limits.MaxBytes, 10), "maxmemory-policy": evictionPolicy(limits), "timeout": "0",
-		"slowlog-log-slower-than": strconv.FormatInt(c.cfg.Topology().Settings.SlowRequest.Microseconds(), 10),
-		"databases":               strconv.Itoa(database.Count), "maxclients": strconv.Itoa(c.most), "proto-max-bulk-len": strconv.Itoa(maxArgumentBytes), eventsSetting: c.eventsValue(),
-	}
-	maps.DeleteFunc(values, func(name, _ string) bool {
-		return !slices.ContainsFunc(c.args[2:], func(like []byte) bool { return glob.Matches(bytes.ToLower(like), []byte(name)) })
-	})
-	var reply engine.Map
-	for _, name := range slices.Sorted(maps.Keys(values)) {
-		reply = append(reply, name, values[name])
-	}
-	return reply
-}
-
-// scriptCommand serves SCRIPT, for all nodes.
-func scriptCommand(c *call) any {
-	switch what, n := strings.ToLower(string(c.args[1])), len(c.args); {
-	case what == "load" && n == 3:
-		s, err := c.cfg.Scripts.Load(c.ctx, c.args[2])
-		if err != nil {
-			return engine.Error(err.Error())
-		}
-		return s.Hash
-	case what == "exists" && n > 2:
-		return topology.Convert(c.cfg.Scripts.Exist(c.ctx, c.args[2:]), func(exists bool) any { return exists })
-	case what == "load", what == "exists":
-		return wrongArity("script|" + what)
-	case what == "flush" && (n == 2 || n == 3 && engine.IsFlushMode(c.args[2])):
-		c.cfg.Scripts.Flush(c.ctx)
-		return engine.OK
-	case what == "flush":
-		return engine.Error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-	}
-	return unknownSubcommand(c.args)
 }
 
 // mostSleep bounds DEBUG SLEEP.

@@ -56,30 +56,40 @@ func (c *call) logIfSlow(commands [][][]byte, took time.Duration) {
 
 // slowlogCommand serves SLOWLOG, for the entries that this node has of the connection's namespace.
 func slowlogCommand(c *call) any {
-	what, right, count := strings.ToLower(string(c.args[1])), topology.Read, int64(10)
-	switch {
-	case what == "get" && len(c.args) == 3:
-		var ok bool
-		if count, ok = engine.Integer(c.args[2]); !ok || count < -1 {
-			return engine.Error("ERR count should be greater than or equal to -1")
-		}
-	case what == "reset" && len(c.args) == 2:
-		right = topology.Manage
-	case what == "len" && len(c.args) > 2, what == "reset":
-		return wrongArity("slowlog|" + what)
-	case what != "get" && what != "len" || len(c.args) > 2:
+	if len(c.args) > 3 {
 		return unknownSubcommand(c.args)
 	}
-	t := c.cfg.Topology()
-	if err := c.caller.Keeps(t, "GetSlowRequests", c.namespace, right); err != nil {
-		return errorReply(err)
+	return c.serveSlowLog(c.args[2:])
+}
+
+// commandlog serves COMMANDLOG, of whose three logs Kvasir has the one for slow commands.
+func commandlog(c *call) any {
+	last := len(c.args) - 1
+	switch strings.ToLower(string(c.args[last])) {
+	case "slow":
+		return c.serveSlowLog(c.args[2:last])
+	case "large-request", "large-reply":
+		return engine.Error("ERR Kvasir logs commands by their time, not by their size: use the type slow, or kvctl slow, which shows the sizes")
 	}
-	var id uint32
-	if ns := t.Namespace(c.namespace); ns != nil {
-		id = ns.ID
+	return engine.Error("ERR type should be one of the following: slow, large-request, large-reply")
+}
+
+// serveSlowLog serves GET, LEN or RESET. counts has the argument of GET, if there is one.
+func (c *call) serveSlowLog(counts [][]byte) any {
+	what, right, count := strings.ToLower(string(c.args[1])), topology.Read, int64(10)
+	if what == "reset" {
+		right = topology.Manage
 	}
-	entries := slices.DeleteFunc(c.cfg.SlowLog.Entries(), func(e slowlog.Entry) bool { return e.Namespace != id })
+	if len(counts) > 0 {
+		var ok bool
+		if count, ok = engine.Integer(counts[0]); !ok || count < -1 {
+			return engine.Error("ERR count should be greater than or equal to -1")
+		}
+	}
+	id, entries, refused := c.slowEntries(right)
 	switch {
+	case refused != "":
+		return refused
 	case what == "reset":
 		c.cfg.SlowLog.Reset(id)
 		return engine.OK
@@ -88,11 +98,20 @@ func slowlogCommand(c *call) any {
 	case count >= 0:
 		entries = entries[:min(int64(len(entries)), count)]
 	}
-	reply := []any{}
+	t, reply := c.cfg.Topology(), []any{}
 	for _, e := range entries {
 		reply = append(reply, []any{int64(e.ID), e.Ended.Unix(), e.Took.Microseconds(), wordsOf(t, &e), e.Address, e.Client})
 	}
 	return reply
+}
+
+// slowEntries checks a right to the connection's namespace, and returns its identifier and its entries, the newest first.
+func (c *call) slowEntries(right topology.Rights) (id uint32, _ []slowlog.Entry, _ engine.Error) {
+	if err := c.caller.Keeps(c.cfg.Topology(), "GetSlowRequests", c.namespace, right); err != nil {
+		return 0, nil, errorReply(err)
+	}
+	id = c.namespaceID()
+	return id, slices.DeleteFunc(c.cfg.SlowLog.Entries(), func(e slowlog.Entry) bool { return e.Namespace != id }), ""
 }
 
 // wordsOf returns what stands in the place of an entry's arguments. Programs rely on the six fields of Redis, so the user and the times are

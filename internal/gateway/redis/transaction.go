@@ -122,7 +122,7 @@ func (c *call) outsideOnly() string {
 	switch def := c.def; {
 	case def.Name == "select":
 		return "all its keys must be in one namespace and database, so send SELECT before MULTI"
-	case def.Has(engine.NoMulti):
+	case def.TraitsOf(c.args).Has(engine.NoMulti):
 		return "send it before MULTI or after EXEC"
 	case def.Has(engine.AllKeys) && !engine.OnePartition(c.rule()):
 		return "it does not name its keys"
@@ -161,7 +161,7 @@ func exec(c *call) any {
 			return engine.Errorf("EXECABORT Transaction discarded because it watches a key of namespace %s: all its keys must be in one namespace", w.namespace)
 		}
 	}
-	r, err := c.execute(p, p.Footprint())
+	r, err := c.executeWithLibraries(p)
 	if err != nil && strings.HasPrefix(errorText(err), "ERR ") { // Redis would not try again after it
 		return "EXECABORT Transaction discarded because of: " + c.failure(err)[len("ERR "):]
 	}

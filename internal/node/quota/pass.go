@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -151,7 +152,7 @@ func (p *pass) read(ctx context.Context, place storage.Place) error {
 	now, evicted := p.cfg.NowMillis(), p.state.evicted.Load()
 	p.garbage = false
 	err := p.cfg.Store.Sizes.Measure(ctx, place, now, func(key []byte, rec *record.Record) error {
-		if !p.survey || !rec.IsLive(now) {
+		if !p.survey || !rec.IsLive(now) || database.IsInternal(key) {
 			return nil
 		}
 		written, page := rec.Written().Time, p.ns.Partition.Reserves(key)

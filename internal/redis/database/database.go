@@ -34,6 +34,10 @@ const (
 	// Checkpoint is the stored key of the follower's progress. The stored keys that begin with it belong to no database, so Redis
 	// clients do not see them.
 	Checkpoint = escape + "follower"
+	// Functions is the stored key of the libraries of functions, and FunctionsDigest that of their hash. They begin with Checkpoint,
+	// because any other prefix would hide keys that users have stored. Their tag keeps them in one partition.
+	Functions       = Checkpoint + ":{kvasir-functions}"
+	FunctionsDigest = Functions + ":digest"
 )
 
 // Parse returns the database with a name such as 3.
@@ -103,14 +107,15 @@ func (n Number) escapes(key []byte) bool {
 	if n == Verbatim {
 		return len(key) == 0
 	}
-	for bytes.HasPrefix(key, []byte(escape)) && !isFollowers(key) {
+	for bytes.HasPrefix(key, []byte(escape)) && !IsInternal(key) {
 		key = key[len(escape):]
 	}
 	in, _ := cutPrefix(key)
-	return len(key) == 0 || isFollowers(key) || (in > 0 && n != Only)
+	return len(key) == 0 || IsInternal(key) || (in > 0 && n != Only)
 }
 
-func isFollowers(stored []byte) bool { return bytes.HasPrefix(stored, []byte(Checkpoint)) }
+// IsInternal reports whether a stored key belongs to no database, because Kvasir keeps something of its own there.
+func IsInternal(stored []byte) bool { return bytes.HasPrefix(stored, []byte(Checkpoint)) }
 
 // cutPrefix returns the database from 1 to 15 whose prefix a stored key has, and the rest. Without such a prefix it returns 0 and the key.
 func cutPrefix(stored []byte) (Number, []byte) {
@@ -123,7 +128,7 @@ func cutPrefix(stored []byte) (Number, []byte) {
 	return 0, stored
 }
 
-// Split is the inverse of Stored, for a key of any database in the same namespace as n. It reports false for the keys of the follower.
+// Split is the inverse of Stored, for a key of any database in the same namespace as n. It reports false for an internal key.
 func (n Number) Split(stored []byte) (index int, key []byte, ok bool) {
 	if in, key := cutPrefix(stored); in > 0 && n != Only {
 		return int(in), key, true
@@ -134,7 +139,7 @@ func (n Number) Split(stored []byte) (index int, key []byte, ok bool) {
 	if key, found := bytes.CutPrefix(stored, []byte(escape)); found && n.escapes(key) {
 		return 0, key, true
 	}
-	return 0, stored, !isFollowers(stored)
+	return 0, stored, !IsInternal(stored)
 }
 
 // Split is Number.Split for a namespace that has databases.

@@ -8,7 +8,7 @@ import (
 
 func FuzzEachKeyHasItsOwnPlace(f *testing.F) {
 	for _, key := range []string{"", "k", "__db@", "__db@9x", "__db@3__:k", "__db@15__:", "__db@16__:k", "__db@03__:k", "__db@0__:", "__db@0__:k",
-		"__db@0__:__db@0__:", "__db@0__:__db@3__:k", Checkpoint, Checkpoint + ":any", "__db@0__:" + Checkpoint} {
+		"__db@0__:__db@0__:", "__db@0__:__db@3__:k", Checkpoint, Checkpoint + ":any", Functions, FunctionsDigest, "__db@0__:" + Checkpoint} {
 		f.Add([]byte(key))
 	}
 	f.Fuzz(func(t *testing.T, key []byte) {

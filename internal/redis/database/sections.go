@@ -37,5 +37,5 @@ func All() (all []Number) {
 
 // IsOfFunctions reports whether a stored key has libraries of functions, which no flush deletes.
 func IsOfFunctions(stored []byte) bool {
-	return bytes.HasPrefix(stored, []byte(Checkpoint+":{kvasir-functions}"))
+	return bytes.HasPrefix(stored, []byte(Functions))
 }

@@ -14,6 +14,7 @@ type Command struct {
 	Traits
 	// subcommands, unless it is nil, has their arities.
 	subcommands map[string]int
+	hasHelp     bool
 	// vary, unless it is nil, returns the traits with some arguments.
 	vary func(Traits, [][]byte) Traits
 	run  func(*call) any
@@ -39,8 +40,9 @@ const (
 	// Counts: a Keyspace serves it without a scan. Flushes: it deletes all keys of a database.
 	Counts
 	Flushes
-	// Script: it runs one.
+	// Script: it runs one, or a function. Libraries: it uses the libraries of functions, which are no keys.
 	Script
+	Libraries
 
 	// Plain: it needs no conditional namespace.
 	Plain
@@ -77,6 +79,8 @@ func (cmd *Command) TraitsOf(args [][]byte) Traits {
 	switch {
 	case cmd == nil || !cmd.Fits(args):
 		return 0
+	case cmd.AsksForHelp(args):
+		return Plain | Direct
 	case cmd.vary != nil:
 		return cmd.vary(cmd.Traits, args)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
+	"github.com/kvasirdb/kvasir/internal/redis/function"
 	"github.com/kvasirdb/kvasir/internal/redis/script"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 )
@@ -77,6 +78,8 @@ type Env struct {
 	MaxValueBytes int
 	Limits        Limits
 	Scripts       Scripts
+	Functions     *function.Cache
+	Versions      script.Versions
 	Cursors       *Cursors
 	Lookups       *Lookups
 	// Events is set if the namespace has keyspace events.
@@ -136,6 +139,8 @@ type execution struct {
 	scriptBytes, messageBytes int
 	// allOrNothing is set once the failure of a command refuses the program.
 	allOrNothing bool
+	// changedLibraries is set once the program has written the libraries of functions.
+	changedLibraries bool
 }
 
 // Execute runs a program. After an error, nothing that it has written may count. The result has no effects yet: the caller publishes its

@@ -1,6 +1,37 @@
 package engine
 
-// This file has the commands that say how a key is stored.
+import "runtime/metrics"
+
+// This file has MEMORY and OBJECT, which say how a key is stored.
+
+// traitsOfMemory lets the subcommands without a key run at the node of the client.
+func traitsOfMemory(traits Traits, args [][]byte) Traits {
+	if subcommand(args) != "usage" {
+		return traits | Direct
+	}
+	return traits
+}
+
+func memoryCommand(c *call) any {
+	switch subcommand(c.args) {
+	case "stats":
+		return memoryStats()
+	case "purge": // as in a Redis whose allocator returns memory by itself
+		return OK
+	case "malloc-stats":
+		return Verbatim("Stats not supported for the current allocator")
+	}
+	return memoryUsage(c)
+}
+
+// memoryStats has the fields of Redis that the runtime knows. The others are about structures that a node does not have.
+func memoryStats() any {
+	samples := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
+	metrics.Read(samples)
+	allocated := int64(samples[0].Value.Uint64())
+	resident := int64(samples[1].Value.Uint64() - samples[2].Value.Uint64())
+	return Map{"total.allocated", allocated, "allocator.allocated", allocated, "allocator.resident", resident}
+}
 
 // rowBytes is about what a record takes besides its key and value.
 const rowBytes = 48

@@ -12,6 +12,9 @@ import (
 	"github.com/kvasirdb/kvasir/internal/redis/script/lua"
 )
 
+// ErrWriteFlag is the reply of EVAL_RO or FCALL_RO for code that has not declared no-writes.
+const ErrWriteFlag = "ERR Can not execute a script with write flag using *_ro command."
+
 // FindScript returns the script of an EVAL, EVALSHA, EVAL_RO or EVALSHA_RO, or else the reply.
 func FindScript(ctx context.Context, scripts Scripts, cmd *Command, args [][]byte) (s *script.Script, _ Error) {
 	var err error
@@ -20,10 +23,8 @@ func FindScript(ctx context.Context, scripts Scripts, cmd *Command, args [][]byt
 	case byHash && len(args[1]) != script.HashLen:
 	case !ok:
 		return nil, ErrNotAnInteger
-	case n > int64(len(args)-3):
-		return nil, "ERR Number of keys can't be greater than number of args"
-	case n < 0:
-		return nil, "ERR Number of keys can't be negative"
+	case checkKeyCount(n, args) != "":
+		return nil, checkKeyCount(n, args)
 	case byHash:
 		s, err = scripts.Find(ctx, args[1])
 	default:
@@ -33,25 +34,49 @@ func FindScript(ctx context.Context, scripts Scripts, cmd *Command, args [][]byt
 	case err != nil:
 		return nil, Error(err.Error())
 	case s == nil:
-		return nil, "NOSCRIPT No matching script. Please use EVAL."
+		return nil, ErrNoScript
 	case s.HasFlags && !s.NoWrites && !cmd.Has(Writes):
-		return nil, "ERR Can not execute a script with write flag using *_ro command."
+		return nil, ErrWriteFlag
 	}
 	return s, ""
+}
+
+// ErrNoScript is the reply for an unknown hash.
+const ErrNoScript = "NOSCRIPT No matching script. Please use EVAL."
+
+// checkKeyCount returns why EVAL or FCALL cannot have so many keys, or "".
+func checkKeyCount(n int64, args [][]byte) Error {
+	switch {
+	case n > int64(len(args)-3):
+		return "ERR Number of keys can't be greater than number of args"
+	case n < 0:
+		return "ERR Number of keys can't be negative"
+	}
+	return ""
 }
 
 func eval(c *call) any {
 	s, refused := FindScript(c.ctx, c.Scripts, c.Command, c.args)
 	require(s != nil, string(refused))
+	return c.runScript(s)
+}
+
+// scriptCall returns what all Lua code of the program runs with.
+func (c *call) scriptCall() script.Call {
+	return script.Call{Namespace: c.Namespace, Versions: c.Versions, MaxBytes: c.Limits.Bytes, MaxTime: c.Limits.ScriptTime}
+}
+
+// runScript runs the script of EVAL, or the function of FCALL.
+func (c *call) runScript(s *script.Script) any {
 	keys, writes := c.Keys(c.args), c.Has(Writes) && !s.NoWrites
-	reply, err := c.Scripts.Run(c.ctx, s, script.Call{Namespace: c.Namespace, Keys: keys, Args: c.args[3+len(keys):], Three: c.resp3, MaxBytes: c.Limits.Bytes, MaxTime: c.Limits.ScriptTime, Allocated: &c.scriptBytes, Do: func(args [][]byte, resp3 bool) ([]byte, error) {
+	with := c.scriptCall()
+	with.Command, with.Keys, with.Args = c.args, keys, c.args[3+len(keys):]
+	with.Three, with.Allocated = c.resp3, &c.scriptBytes
+	with.Do = func(args [][]byte, resp3 bool) ([]byte, error) {
 		if err := c.checkWork(); err != nil {
 			return nil, commandFailure{err}
 		}
 		cmd := Find(args)
-		if lacking := Missing(args[0]); cmd == nil && lacking != "" {
-			return nil, refusal("the script uses %s, and Kvasir has no %s: nothing was written", bytes.ToUpper(args[0]), lacking)
-		}
 		if refused := c.notFromScript(cmd, args, writes); refused != "" {
 			return AppendReply(nil, refused, resp3), nil
 		}
@@ -65,7 +90,8 @@ func eval(c *call) any {
 			err = commandFailure{err}
 		}
 		return reply, err
-	}})
+	}
+	reply, err := c.Scripts.Run(c.ctx, s, with)
 	c.scriptBytes = 0
 	switch failure, ofCommand := err.(commandFailure); {
 	case ofCommand:
@@ -89,6 +115,8 @@ type commandFailure struct{ error }
 // notFromScript returns why a script cannot call a command, or "".
 func (c *call) notFromScript(cmd *Command, args [][]byte, writes bool) Error {
 	switch {
+	case cmd == nil && Missing(args[0]) != "":
+		return Errorf("ERR Unknown Redis command called from script: Kvasir has no %s", Missing(args[0]))
 	case cmd == nil || cmd.LacksSubcommand(args):
 		return "ERR Unknown Redis command called from script"
 	case !cmd.Fits(args):

@@ -24,6 +24,23 @@ func serverTime(*call) any {
 	return []any{strconv.FormatInt(t.Unix(), 10), strconv.Itoa(t.Nanosecond() / 1000)}
 }
 
+// Every acknowledged write is on disk already. So a save has nothing to do, and the last one was just now.
+
+func lastSave(*call) any { return time.Now().Unix() }
+
+func save(*call) any { return OK }
+
+func backgroundSave(c *call) any {
+	require(len(c.args) <= 2, ErrSyntax)
+	if len(c.args) == 2 {
+		require(!is(c.args[1], "cancel"), "ERR Background saving is currently not in progress or scheduled")
+		require(is(c.args[1], "schedule"), ErrSyntax)
+	}
+	return Status("Background saving started") // libraries compare the text
+}
+
+func listModules(*call) any { return []any{} }
+
 // MaxChannelBytes bounds a channel or pattern. The channel for the events of the longest key fits.
 const MaxChannelBytes = 8 << 10
 

@@ -30,14 +30,6 @@ func Find(args [][]byte) *Command {
 	return table[string(lower[:len(name)])]
 }
 
-// Missing returns what Kvasir lacks for a command that people know, or "".
-func Missing(name []byte) string {
-	if is(name, "fcall") || is(name, "fcall_ro") || is(name, "function") {
-		return "functions"
-	}
-	return ""
-}
-
 // Where commands have their keys.
 var (
 	none          = KeySpec{}
@@ -71,4 +63,5 @@ func init() {
 	addCollections()
 	addServer()
 	addReplication()
+	addHelp()
 }

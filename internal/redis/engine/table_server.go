@@ -4,6 +4,12 @@ func addServer() {
 	add("eval evalsha", -3, countedLater, Script|NoScript|Writes, eval)
 	add("eval_ro evalsha_ro", -3, countedLater, Script|NoScript, eval)
 
+	add("fcall", -3, countedLater, Script|Libraries|NoScript|Writes, fcall)
+	add("fcall_ro", -3, countedLater, Script|Libraries|NoScript, fcall)
+	function := add("function", -2, none, Libraries|Cluster|NoScript|Writes, functionCommand)
+	function.subcommands = map[string]int{"load": -3, "restore": -3, "delete": 3, "flush": -2, "list": -2, "dump": 2, "stats": 2, "kill": 2}
+	function.vary = traitsOfFunction
+
 	const local = Plain | Direct
 	add("ping", -1, none, local|Listens, ping)
 	add("echo", 2, none, local, echo)
@@ -23,9 +29,41 @@ func addServer() {
 	add("unwatch", 1, none, session, bySession)
 	add("select", 2, none, session|NoMulti, bySession)
 	add("debug", -2, none, session|Sleeps|NoMulti, bySession)
-	add("script client config slowlog", -2, none, session, bySession)
-	add("command info", -1, none, session, bySession)
+	add("info", -1, none, session, bySession)
+	add("monitor", 1, none, session|Cluster|NoMulti, bySession)
 
-	add("memory", -2, second, Plain, memoryUsage).subcommands = map[string]int{"usage": -3}
+	container := func(name string, arity int, subcommands map[string]int) *Command {
+		cmd := add(name, arity, none, session, bySession)
+		cmd.subcommands = subcommands
+		return cmd
+	}
+	container("acl", -2, map[string]int{"whoami": 2, "users": 2, "genpass": -2, "cat": -2})
+	container("client", -2, map[string]int{
+		"id": 2, "getname": 2, "setname": 3, "setinfo": 4, "capa": -3, "no-evict": 3, "no-touch": 3, "reply": 3, "info": 2, "list": -2, "kill": -3,
+		"unblock": -3, "unpause": 2, "tracking": -3, "caching": 3, "getredir": 2, "trackinginfo": 2,
+	}).vary = traitsOfClient
+	container("command", -1, map[string]int{"info": -2, "count": 2, "list": -2, "getkeys": -3, "getkeysandflags": -3})
+	container("commandlog", -2, map[string]int{"get": 4, "len": 3, "reset": 3})
+	container("config", -2, map[string]int{"get": -3, "set": -4, "resetstat": 2, "rewrite": 2})
+	container("latency", -2, map[string]int{"latest": 2, "history": 3, "reset": -2, "histogram": -2})
+	container("script", -2, map[string]int{"load": 3, "exists": -3, "flush": -2, "show": 3, "kill": 2})
+	container("slowlog", -2, map[string]int{"get": -2, "len": 2, "reset": 2})
+
+	add("lastsave", 1, none, local, lastSave)
+	add("save", 1, none, local|NoScript, save)
+	add("bgsave", -1, none, local|NoScript, backgroundSave)
+	add("module", -2, none, local|NoScript, listModules).subcommands = map[string]int{"list": 2}
+
+	memory := add("memory", -2, second, Plain, memoryCommand)
+	memory.subcommands = map[string]int{"usage": -3, "stats": 2, "purge": 2, "malloc-stats": 2}
+	memory.vary = traitsOfMemory
 	add("object", -2, second, Plain, object).subcommands = map[string]int{"encoding": 3, "refcount": 3, "idletime": 3, "freq": 3}
+}
+
+// traitsOfClient keeps CLIENT REPLY out of transactions, whose replies are one array.
+func traitsOfClient(traits Traits, args [][]byte) Traits {
+	if subcommand(args) == "reply" && !is(args[2], "on") {
+		return traits | NoMulti
+	}
+	return traits
 }

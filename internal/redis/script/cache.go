@@ -30,6 +30,8 @@ type Cache struct {
 		// that puts its arguments into the text does not push out the scripts of others.
 		loaded, evaluated sizedMap[string]
 		compiled          sizedMap[*Script]
+		// runs are the scripts and functions under way.
+		runs map[*run]struct{}
 	}
 }
 
@@ -73,7 +75,9 @@ func (m *sizedMap[V]) shrink(bytes int) {
 
 // NewCache returns a cache without scripts.
 func NewCache() *Cache {
-	return &Cache{running: fairqueue.New[string](fairqueue.Config{Capacity: mostRunning, Floor: 1, Reserve: mostRunning})}
+	c := &Cache{running: fairqueue.New[string](fairqueue.Config{Capacity: mostRunning, Floor: 1, Reserve: mostRunning})}
+	c.mu.runs = map[*run]struct{}{}
+	return c
 }
 
 // Task is a computation that may turn out to be long, as background.Task is.

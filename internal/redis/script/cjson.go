@@ -17,6 +17,8 @@ type jsonSettings struct {
 	sparseConvert, sparseRatio, sparseSafe int
 	encodeMaxDepth, decodeMaxDepth         int
 	precision, keepBuffer                  int
+	// markArrays is decode_array_with_array_mt.
+	markArrays int
 	// encodeInvalidNumbers can also be invalidAsNull.
 	encodeInvalidNumbers, decodeInvalidNumbers int
 }
@@ -47,6 +49,7 @@ func jsonLibrary(own *jsonSettings) []lua.Field {
 	return []lua.Field{
 		{Name: "encode", Value: with(encodeJSON)},
 		{Name: "decode", Value: with(decodeJSON)},
+		{Name: "decode_array_with_array_mt", Value: setting(func(a lua.Args, s *jsonSettings) lua.Value { return setSwitch(a, &s.markArrays) })},
 		{Name: "encode_sparse_array", Value: with(func(a lua.Args, s *jsonSettings) []lua.Value {
 			a.Check(len(a.Values) <= 3, 4, "found too many arguments")
 			return lua.Results(setSwitch(a, &s.sparseConvert), setNumber(a, 2, &s.sparseRatio, 0, math.MaxInt32), setNumber(a, 3, &s.sparseSafe, 0, math.MaxInt32))
@@ -130,7 +133,9 @@ func (e *jsonEncoder) value(v lua.Value, depth int) {
 			e.Thread.Errorf("Cannot serialise, excessive nesting (%d)", depth)
 		}
 		e.Thread.Descend(jsonLevelBytes)
-		if n := e.arrayLength(v); n > 0 {
+		if e.isMarkedArray(v) {
+			e.array(v, e.Thread.Length(v), depth)
+		} else if n := e.arrayLength(v); n > 0 {
 			e.array(v, n, depth)
 		} else {
 			e.object(v, depth)
@@ -171,6 +176,13 @@ func (e *jsonEncoder) text(s string) {
 	e.Byte('"')
 }
 
+// arrayMark is the field of a metatable that makes a table an array, even if it is empty.
+const arrayMark = "__is_cjson_array"
+
+func (e *jsonEncoder) isMarkedArray(table *lua.Table) bool {
+	return table.Metatable() != nil && lua.Truth(e.Thread.Index(table.Metatable(), arrayMark))
+}
+
 // arrayLength returns the greatest key if all are positions, and 0 if the table is an object.
 func (e *jsonEncoder) arrayLength(table *lua.Table) int {
 	greatest, keys := 0, 0
@@ -195,8 +207,11 @@ func (e *jsonEncoder) arrayLength(table *lua.Table) int {
 }
 
 func (e *jsonEncoder) array(table *lua.Table, n, depth int) {
+	e.Byte('[')
 	for i := range n {
-		e.Byte("[,"[min(i, 1)])
+		if i > 0 {
+			e.Byte(',')
+		}
 		e.value(e.Thread.Element(table, i+1), depth)
 	}
 	e.Byte(']')

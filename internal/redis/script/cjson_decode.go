@@ -77,6 +77,9 @@ func (d *jsonDecoder) value(token jsonToken, depth int) lua.Value {
 	}
 	d.Descend(jsonLevelBytes)
 	table := d.NewTable(0, 0)
+	if end == arrayEnd && d.markArrays == 1 {
+		d.SetMetatable(table, d.Library(lua.Field{Name: arrayMark, Value: true}))
+	}
 	for i, token := 1, d.next(); token.name != end; i, token = i+1, d.next() {
 		if i > 1 {
 			d.expect(token, comma, afterItem)

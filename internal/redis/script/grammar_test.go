@@ -13,7 +13,6 @@ import (
 //
 // No script depends on an address, changes the settings of cjson itself or takes a random number without a
 // seed: Redis would not repeat its own answer then. Powers are exact; like_redis_test.go compares the others.
-// None raises a table without the field err, which crashes Redis 7.0.15.
 var rules = map[string]string{
 	"small":    `1 | 0 | 2 | 3 | 4 | 5 | 7 | 8 | 9 | 12 | 17`,
 	"position": `<small> | <small> | -<small> | -1 | 100 | -100 | '2' | 1.9 | -2.5 | nil | 2^31 | 2^32+2 | 1e30 | 0/0`,

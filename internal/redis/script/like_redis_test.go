@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"hash/crc32"
 	"math"
 	"math/rand/v2"
 	"net"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -16,9 +18,13 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/redis/script"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
-var update = flag.Bool("update", false, "write the replies of redis-server into testdata")
+var update = flag.Bool("update", false, "write the replies of Redis 8 into testdata")
+
+// versions are those of the servers whose replies were recorded.
+var versions = script.Versions{Redis: "8.6.3", Valkey: "9.1.2"}
 
 // answer returns what a client would get for EVAL text 1 key argument. Virtual time stands still while a script computes, so that it does
 // not reach maxTime on a busy machine.
@@ -32,7 +38,7 @@ func answerInRealTime(t testing.TB, e *script.Cache, text string, three bool) st
 	if err != nil {
 		return "-" + strings.NewReplacer("\r", " ", "\n", " ").Replace(err.Error()) + "\r\n"
 	}
-	reply, err := e.Run(t.Context(), s, script.Call{MaxTime: maxTime, MaxBytes: maxMemory, Keys: [][]byte{[]byte("key")}, Args: [][]byte{[]byte("argument")}, Three: three, Do: noCommands})
+	reply, err := e.Run(t.Context(), s, script.Call{Versions: versions, MaxTime: maxTime, MaxBytes: maxMemory, Keys: [][]byte{[]byte("key")}, Args: [][]byte{[]byte("argument")}, Three: three, Do: noCommands})
 	if err != nil {
 		return "ended: " + err.Error()
 	}
@@ -48,18 +54,28 @@ func answerOfRedis(t *testing.T, c *resp.Conn, text string) string {
 	return reply
 }
 
-// dialRedis returns a connection to a redis-server with a version of the protocol.
-func dialRedis(t *testing.T, address string, version int) *resp.Conn {
-	conn, err := net.Dial("tcp", address)
-	if err != nil {
-		t.Fatal(err)
+// The variables that name the programs redis-server of Redis 8, and valkey-server of Valkey 9. make test-redis sets them.
+const redis8, valkey9 = "KVASIR_REDIS8", "KVASIR_VALKEY9"
+
+// startServer starts the program that a variable names, and returns a connection for RESP2 and one for RESP3.
+func startServer(t *testing.T, variable string) (conns [2]*resp.Conn) {
+	program := os.Getenv(variable)
+	if program == "" {
+		t.Skipf("%s names no server: make test-redis fetches it", variable)
 	}
-	t.Cleanup(func() { conn.Close() })
-	c := resp.New(conn)
-	if hello, err := c.Do("hello", strconv.Itoa(version)); err != nil || !strings.Contains(hello, "\n7.0.") {
-		t.Skipf("the redis-server is not of version 7.0: %q, %v", hello, err)
+	address := resp.StartServer(t, program)
+	for i := range conns {
+		conn, err := net.Dial("tcp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		conns[i] = resp.New(conn)
+		if _, err := conns[i].Do("hello", strconv.Itoa(2+i)); err != nil {
+			t.Fatal(err)
+		}
 	}
-	return c
+	return conns
 }
 
 // seeds returns KVASIR_REDIS seeds from KVASIR_SEED or a random one on, as make test-redis asks for. Without that, it is the seed 1.
@@ -73,20 +89,46 @@ func seeds() (first, n uint64) {
 
 const scriptsPerSeed = 2500
 
-// Generated scripts have the replies of Redis, byte for byte, their errors too.
+// generated is a random script, with the version of the protocol in which it is answered.
+type generated struct {
+	kind, text string
+	three      int
+}
+
+func generate(seed uint64) (all []generated) {
+	g := grammar{rand.New(rand.NewPCG(seed, 1))}
+	for i := range scriptsPerSeed {
+		all = append(all, generated{kind: kinds[i%len(kinds)].name, three: g.IntN(2), text: g.script(i % len(kinds))})
+	}
+	return all
+}
+
+// Generated scripts have the replies of Redis, byte for byte, their errors too. Where Valkey differs, Kvasir follows Redis.
 func TestGeneratedScriptsBesideRedis(t *testing.T) {
 	t.Parallel()
-	address := resp.StartRedis(t)
-	theirs, ours := []*resp.Conn{dialRedis(t, address, 2), dialRedis(t, address, 3)}, script.NewCache()
+	t.Run("Redis", func(t *testing.T) {
+		compareScripts(t, redis8, func(_ generated, ours, theirs string) bool { return ours == theirs })
+	})
+	t.Run("Valkey", func(t *testing.T) { compareScripts(t, valkey9, isLikeValkey) })
+}
+
+// isLikeValkey allows for the two differences between Valkey and Redis. Valkey leaves the hash of the script out of errors. And it seeds the
+// hash of strings, so the order of pairs is random. The scripts about tables show that order in their results, too, and prove nothing there.
+func isLikeValkey(s generated, ours, theirs string) bool {
+	inAnyOrder := func(reply string) []byte { return slices.Sorted(slices.Values([]byte(reply))) }
+	return s.kind == "tables" || slices.Equal(inAnyOrder(hash.ReplaceAllString(ours, "script:")), inAnyOrder(theirs))
+}
+
+func compareScripts(t *testing.T, server string, alike func(s generated, ours, theirs string) bool) {
+	t.Parallel()
+	theirs, ours := startServer(t, server), script.NewCache()
 	first, n := seeds()
 	distinct, ran, failed, wrong := map[string]bool{}, map[string]int{}, map[string]int{}, 0
 	for seed := first; seed < first+n; seed++ {
-		g := grammar{rand.New(rand.NewPCG(seed, 1))}
-		for i := range scriptsPerSeed {
-			kind, three := kinds[i%len(kinds)].name, g.IntN(2)
-			text := g.script(i % len(kinds))
-			want := answerOfRedis(t, theirs[three], text)
-			if got := answer(t, ours, text, three == 1); got != want {
+		for _, s := range generate(seed) {
+			kind, text := s.kind, s.text
+			want := answerOfRedis(t, theirs[s.three], text)
+			if got := answer(t, ours, text, s.three == 1); !alike(s, got, want) {
 				t.Errorf("%s\nhas the reply\n%q, and in Redis\n%q\nto see it again: make test-redis SEEDS=1 SEED=%d", strings.TrimPrefix(text, prelude), got, want, seed)
 				if wrong++; wrong == 20 {
 					t.FailNow()
@@ -107,10 +149,42 @@ func TestGeneratedScriptsBesideRedis(t *testing.T) {
 	}
 }
 
+// recordedChecksums has a line with the CRC-32 of the reply of Redis to each script of the seed 1.
+const recordedChecksums = "testdata/redis-8-generated.txt"
+
+// This is the comparison with Redis for machines that have none.
+func TestRecordedGeneratedScripts(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	checksum := func(reply string) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(reply))) }
+	scripts, ours := generate(1), script.NewCache()
+	if *update {
+		theirs := startServer(t, redis8)
+		var lines []byte
+		for _, s := range scripts {
+			lines = fmt.Appendln(lines, checksum(answerOfRedis(t, theirs[s.three], s.text)))
+		}
+		if err := os.WriteFile(recordedChecksums, lines, 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	content, err := os.ReadFile(recordedChecksums)
+	want := strings.Fields(string(content))
+	if len(want) != len(scripts) {
+		t.Fatalf("%d replies are recorded, want %d: %v", len(want), len(scripts), err)
+	}
+	for i, s := range scripts {
+		if got := answer(t, ours, s.text, s.three == 1); checksum(got) != want[i] {
+			t.Fatalf("%s\nhas the reply\n%q, and another one in Redis: see it with make test-redis SEEDS=1 SEED=1. If the grammar has changed, run this test with -update",
+				strings.TrimPrefix(s.text, prelude), got)
+		}
+	}
+}
+
 // The C library does not always have the nearest number, so the last digit of 17 may differ. The manual says how often.
 func TestElementaryFunctionsBesideRedis(t *testing.T) {
 	t.Parallel()
-	theirs, ours := dialRedis(t, resp.StartRedis(t), 2), script.NewCache()
+	theirs, ours := startServer(t, redis8)[0], script.NewCache()
 	first, n := seeds()
 	const each = 500
 	for _, call := range strings.Fields("exp(x) log(x) log10(x) sin(x) cos(x) tan(x) asin(x) acos(x) atan(x) sinh(x) cosh(x) tanh(x) atan2(x,y) pow(x,y) pow(x,math.floor(y))") {
@@ -142,7 +216,7 @@ func TestElementaryFunctionsBesideRedis(t *testing.T) {
 }
 
 // recorded has scripts that were chosen, each on a line, with the reply of Redis on the next one. \N stands for a line break.
-const recorded = "testdata/redis-7.0.15.txt"
+const recorded = "testdata/redis-8.txt"
 
 var hash = regexp.MustCompile(`script: [0-9a-f]{40},`)
 
@@ -157,7 +231,7 @@ func TestRecordedScripts(t *testing.T) {
 	}
 	var theirs *resp.Conn
 	if *update {
-		theirs = dialRedis(t, resp.StartRedis(t), 2)
+		theirs = startServer(t, redis8)[0]
 	}
 	var out, text string
 	for line := range strings.Lines(string(content)) {

@@ -9,12 +9,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/redis/script/lua"
 )
 
-// redisVersion is that of the Redis whose scripts these are, and redisVersionNumber has a byte for each of its parts.
-const (
-	redisVersion       = "7.0.15"
-	redisVersionNumber = 0x07_00_0f
-)
-
 // The greatest level of redis.log, and all flags of redis.set_repl.
 const (
 	logWarning   = 3
@@ -29,7 +23,6 @@ var redisLibrary = []lua.Field{
 	{Name: "status_reply", Value: statusReply},
 	{Name: "sha1hex", Value: sha1Hex},
 	{Name: "setresp", Value: setProtocol},
-	{Name: "log", Value: log},
 	{Name: "set_repl", Value: setReplication},
 	{Name: "acl_check_cmd", Value: lua.Missing("redis.acl_check_cmd")},
 	// These do nothing in Redis either, outside its debugger.
@@ -37,10 +30,14 @@ var redisLibrary = []lua.Field{
 	{Name: "breakpoint", Value: func(lua.Args) []lua.Value { return lua.Results(false) }},
 	{Name: "debug", Value: func(lua.Args) []lua.Value { return nil }},
 
-	{Name: "REDIS_VERSION", Value: redisVersion}, {Name: "REDIS_VERSION_NUM", Value: float64(redisVersionNumber)},
-	{Name: "LOG_DEBUG", Value: 0.0}, {Name: "LOG_VERBOSE", Value: 1.0}, {Name: "LOG_NOTICE", Value: 2.0}, {Name: "LOG_WARNING", Value: float64(logWarning)},
 	{Name: "REPL_NONE", Value: 0.0}, {Name: "REPL_AOF", Value: 1.0}, {Name: "REPL_SLAVE", Value: 2.0}, {Name: "REPL_REPLICA", Value: 2.0},
 	{Name: "REPL_ALL", Value: float64(replicateAll)},
+}
+
+// logLibrary is the part of that table which a library also has while it is loaded.
+var logLibrary = []lua.Field{
+	{Name: "log", Value: log},
+	{Name: "LOG_DEBUG", Value: 0.0}, {Name: "LOG_VERBOSE", Value: 1.0}, {Name: "LOG_NOTICE", Value: 2.0}, {Name: "LOG_WARNING", Value: float64(logWarning)},
 }
 
 // field returns a table with one field, as which a status or an error is given to a script.
@@ -111,7 +108,7 @@ func log(a lua.Args) []lua.Value {
 	case !isNumber:
 		raise(a, "ERR First argument must be a number (log level).")
 	case !(level >= 0 && level <= logWarning):
-		raise(a, "ERR Invalid debug level.")
+		raise(a, "ERR Invalid log level.")
 	}
 	return nil
 }
@@ -119,7 +116,7 @@ func log(a lua.Args) []lua.Value {
 // setReplication only checks its argument: every write goes to all replicas.
 func setReplication(a lua.Args) []lua.Value {
 	if len(a.Values) != 1 {
-		raise(a, "ERR redis.set_repl() requires two arguments.") // so Redis says
+		raise(a, "ERR redis.set_repl() requires one argument.")
 	} else if flags := wholeNumber(a); !(flags >= 0 && flags <= replicateAll) {
 		raise(a, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
 	}
@@ -134,6 +131,14 @@ func call(a lua.Args) []lua.Value {
 	return lua.Results(reply)
 }
 
+// formatArgument writes a number for a command. Redis converts whole numbers to integers first, so zero loses its sign.
+func formatArgument(n float64) string {
+	if n == 0 {
+		return "0"
+	}
+	return FormatDouble(n)
+}
+
 // commandSteps is what a command counts. It may have waited for other nodes, so the time is checked after each.
 const commandSteps = 1 << 10
 
@@ -145,7 +150,7 @@ func command(a lua.Args) lua.Value {
 	args, size := make([][]byte, len(a.Values)), 0
 	for i, v := range a.Values {
 		if n, ok := v.(float64); ok {
-			v = FormatDouble(n)
+			v = formatArgument(n)
 		}
 		text, ok := v.(string)
 		if !ok {

@@ -40,13 +40,20 @@ func (w *replyWriter) inThree(kind, text string) {
 }
 
 func (w *replyWriter) failure(e *lua.Error, hash string) {
-	text := "ERR " + lua.ToString(e.Value)
-	if table, ok := e.Value.(*lua.Table); ok {
-		if text, ok = lua.ToText(w.Thread.Index(table, "err")); !ok {
-			text = "ERR unknown error"
-		}
+	w.line("-", fmt.Sprintf("%s script: %s, on %s:%d.", messageOf(w.Thread, e), hash, e.Source, e.Line))
+}
+
+// messageOf returns the error reply for what a script has raised.
+func messageOf(t *lua.Thread, e *lua.Error) string {
+	table, ok := e.Value.(*lua.Table)
+	if !ok {
+		return "ERR " + lua.CString(lua.ToString(e.Value))
 	}
-	w.line("-", fmt.Sprintf("%s script: %s, on %s:%d.", lua.CString(text), hash, e.Source, e.Line))
+	text, ok := lua.ToText(t.Index(table, "err"))
+	if !ok {
+		return "ERR unknown error"
+	}
+	return lua.CString(text)
 }
 
 func (w *replyWriter) value(v lua.Value, depth int) {

@@ -1,4 +1,4 @@
-// Package script runs the Lua scripts of clients of Redis as Redis 7.0 does, within limits of time and memory, and keeps them by their
+// Package script runs the Lua scripts and functions of Redis clients as Redis 8 does, within limits of time and memory, and keeps scripts by their
 // hashes. It knows nothing of records: its caller executes the commands of a script. The language is in package lua. See DESIGN.md.
 package script
 
@@ -8,9 +8,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"math"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/google/shlex"
@@ -37,12 +35,15 @@ func hashOf(text string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Script is a compiled script.
+// Script is a compiled script, or a function of a library.
 type Script struct {
+	// Hash is the name of a function.
 	Hash string
 	// HasFlags is set if it begins with #!lua. Then it declares that it writes, unless NoWrites is set.
 	HasFlags, NoWrites bool
-	program            *lua.Program
+	// A script has a program, and a function has a callback.
+	program  *lua.Program
+	callback *lua.Function
 }
 
 // compile returns an error whose text is a reply of Redis.
@@ -65,8 +66,13 @@ func compile(hash, text string) (*Script, error) {
 	return s, nil
 }
 
+// splitShebang returns the words of a line that begins with #!.
+func splitShebang(line string) ([]string, error) {
+	return shlex.Split(strings.NewReplacer("#", `\#`, `\`, `\\`).Replace(line)) // unlike in a shell, these two are ordinary characters
+}
+
 func (s *Script) readFlags(line string) error {
-	words, err := shlex.Split(strings.ReplaceAll(line, "#", `\#`)) // it begins no comment
+	words, err := splitShebang(line)
 	if err != nil {
 		return errors.New("ERR Invalid engine in script shebang")
 	}
@@ -78,16 +84,12 @@ func (s *Script) readFlags(line string) error {
 		if !ok {
 			return fmt.Errorf("ERR Unknown lua shebang option: %s", word)
 		}
-		for flag := range strings.SplitSeq(flags, ",") {
-			switch flag {
-			case "no-writes":
-				s.NoWrites = true
-			case "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys": // for states that a node is never in
-			default:
-				if flags != "" {
-					return fmt.Errorf("ERR Unexpected flag in script shebang: %s", flag)
-				}
+		for name := range strings.SplitSeq(flags, ",") {
+			flag := flagNamed(name)
+			if flag == 0 && flags != "" {
+				return fmt.Errorf("ERR Unexpected flag in script shebang: %s", name)
 			}
+			s.NoWrites = s.NoWrites || flag == NoWrites
 		}
 	}
 	return nil
@@ -95,8 +97,10 @@ func (s *Script) readFlags(line string) error {
 
 // Call is what a script is run with.
 type Call struct {
-	Namespace  string
-	Keys, Args [][]byte
+	Namespace string
+	Versions  Versions
+	// Command is the whole command, of which Keys and Args are parts.
+	Command, Keys, Args [][]byte
 	// Three is set if the reply has version 3 of the protocol.
 	Three bool
 	// MaxTime is how long it may compute between two commands, and MaxBytes how much it may allocate in all.
@@ -114,8 +118,13 @@ type run struct {
 	// resp3 is set after redis.setresp(3).
 	resp3 bool
 	json  jsonSettings
-	// timer ends the script after MaxTime.
-	timer *time.Timer
+	began time.Time
+	// cancel ends the script, and timer calls it after MaxTime.
+	cancel context.CancelCauseFunc
+	timer  *time.Timer
+	// function is the name of the function that runs, and loading the library that registers its functions. A script has neither.
+	function string
+	loading  *Library
 }
 
 func runOf(t *lua.Thread) *run { return t.Host.(*run) }
@@ -127,43 +136,68 @@ var ErrTime = errors.New("the script has not ended in time")
 const argumentBytes = 48
 
 // Run runs a script, and returns its reply. That is an error of Redis if the script has failed; as in Redis, what it has done until
-// then counts. Run returns an error if the script had to be ended, so that nothing of it may count: ErrTime, lua.ErrMemory, or that of
-// ctx or of a command.
+// then counts. Run returns an error if the script had to be ended, so that nothing of it may count: ErrTime, ErrKilled, lua.ErrMemory,
+// or that of ctx or of a command.
 func (c *Cache) Run(ctx context.Context, s *Script, call Call) (reply []byte, err error) {
-	var place fairqueue.Ticket[string]
-	if !c.running.Acquire(&place, call.Namespace, 1, ctx.Done()) {
-		return nil, ctx.Err()
+	r := &run{Call: call}
+	if s.callback != nil {
+		r.function = s.Hash
 	}
-	defer c.running.Leave(&place)
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	timer := time.AfterFunc(call.MaxTime, func() { cancel(ErrTime) })
-	defer timer.Stop()
-	err = lua.Run(ctx, call.MaxBytes+argumentBytes*(len(call.Keys)+len(call.Args)), func(t *lua.Thread) {
-		if t.Environment = environment(); c.BeginTask != nil {
-			task := c.BeginTask()
-			defer task.End()
-			t.Yield = func() { task.Step(checkBytes) }
-		}
-		t.Host, t.Globals = &run{Call: call, json: defaultJSONSettings, timer: timer}, t.Globals.Clone()
-		t.Set(t.Globals, "_G", t.Globals)
-		t.Set(t.Globals, "KEYS", list(t, call.Keys))
-		t.Set(t.Globals, "ARGV", list(t, call.Args))
-		t.Globals.Freeze()
+	err = c.inThread(ctx, r, call.MaxBytes+argumentBytes*(len(call.Keys)+len(call.Args)), func(t *lua.Thread) {
+		t.Environment = environmentsFor(call.Versions).calls
 		var result lua.Value
-		w := replyWriter{Buffer: lua.Buffer{Thread: t}, run: runOf(t)}
-		failure := t.Protect(func() { result = lua.Args{Values: t.Call(s.program.Function())}.At(1) })
-		if timer.Stop(); failure != nil { // MaxBytes bounds the rest
+		w := replyWriter{Buffer: lua.Buffer{Thread: t}, run: r}
+		failure := t.Protect(func() { result = lua.Args{Values: s.start(t, list(t, call.Keys), list(t, call.Args))}.At(1) })
+		r.timer.Stop() // MaxBytes bounds the rest
+		if failure != nil {
 			w.failure(failure, s.Hash)
 		} else {
 			w.value(result, 0)
 		}
 		reply = w.Bytes
 	})
-	if name, ok := errors.AsType[lua.MissingError](err); ok {
-		return nil, fmt.Errorf("the script calls %s, which Kvasir does not have: nothing was written", string(name))
-	}
 	return reply, err
+}
+
+// start calls a function with its keys and arguments, or a script with them as global variables.
+func (s *Script) start(t *lua.Thread, keys, args *lua.Table) []lua.Value {
+	if s.callback != nil {
+		return t.Call(t.Copy(s.callback), keys, args)
+	}
+	t.Globals = t.Globals.Clone()
+	t.Set(t.Globals, "_G", t.Globals)
+	t.Set(t.Globals, "KEYS", keys)
+	t.Set(t.Globals, "ARGV", args)
+	t.Globals.Freeze()
+	return t.Call(s.program.Function())
+}
+
+// inThread waits for a place, and calls f with a thread that may allocate so many bytes.
+func (c *Cache) inThread(ctx context.Context, r *run, memoryBytes int, f func(*lua.Thread)) error {
+	var place fairqueue.Ticket[string]
+	if !c.running.Acquire(&place, r.Namespace, 1, ctx.Done()) {
+		return ctx.Err()
+	}
+	defer c.running.Leave(&place)
+	ctx, r.cancel = context.WithCancelCause(ctx)
+	defer r.cancel(nil)
+	r.began, r.json = time.Now(), defaultJSONSettings
+	r.timer = time.AfterFunc(r.MaxTime, func() { r.cancel(ErrTime) })
+	defer r.timer.Stop()
+	defer c.enroll(r)()
+	err := lua.Run(ctx, memoryBytes, func(t *lua.Thread) {
+		if c.BeginTask != nil {
+			task := c.BeginTask()
+			defer task.End()
+			t.Yield = func() { task.Step(checkBytes) }
+		}
+		t.Host = r
+		f(t)
+	})
+	if name, ok := errors.AsType[lua.MissingError](err); ok {
+		return fmt.Errorf("the script calls %s, which Kvasir does not have: nothing was written", string(name))
+	}
+	return err
 }
 
 func list(t *lua.Thread, words [][]byte) *lua.Table {
@@ -172,62 +206,4 @@ func list(t *lua.Thread, words [][]byte) *lua.Table {
 		t.SetElement(table, i+1, string(w))
 	}
 	return table
-}
-
-// environment returns what all scripts share. It is frozen, as in Redis. Each script gets a copy of the global variables only.
-var environment = sync.OnceValue(func() (env lua.Environment) {
-	err := lua.Run(context.Background(), math.MaxInt, func(t *lua.Thread) {
-		env = t.Standard()
-		t.SetFields(env.Globals, []lua.Field{
-			{Name: "_G", Value: false}, {Name: "KEYS", Value: false}, {Name: "ARGV", Value: false},
-			{Name: "pcall", Value: pcall},
-			{Name: "redis", Value: t.Library(redisLibrary...)},
-			{Name: "cjson", Value: t.Library(jsonLibrary(nil)...)},
-			{Name: "bit", Value: t.Library(bitLibrary...)},
-			{Name: "cmsgpack", Value: t.Library(msgpackLibrary...)},
-			{Name: "struct", Value: t.Library(structLibrary...)},
-			{Name: "coroutine", Value: t.Library(missing("coroutine.", "create resume running status wrap yield")...)},
-		}...)
-		t.SetFields(env.Globals, missing("", "collectgarbage gcinfo load loadstring")...)
-		t.SetMetatable(env.Globals, t.Library(lua.Field{Name: "__index", Value: unknownGlobal}))
-	})
-	if err != nil {
-		panic(err)
-	}
-	return env
-})
-
-// missing returns functions that Redis has, and that end a script here.
-func missing(prefix, names string) (fields []lua.Field) {
-	for name := range strings.FieldsSeq(names) {
-		fields = append(fields, lua.Field{Name: name, Value: lua.Missing(prefix + name)})
-	}
-	return fields
-}
-
-func unknownGlobal(a lua.Args) []lua.Value {
-	name, ok := lua.ToText(a.At(2))
-	if !ok {
-		a.Errorf("Second argument to luaProtectedTableError must be a string or number")
-	}
-	a.Errorf("Script attempted to access nonexistent global variable '%s'", lua.CString(name))
-	return nil
-}
-
-// pcall is that of Redis 7, which returns the text of an error reply in the place of its table.
-func pcall(a lua.Args) []lua.Value {
-	if len(a.Values) == 0 {
-		return lua.Results(false, "attempt to call a boolean value")
-	}
-	results := lua.Pcall(a)
-	if results[0] == false {
-		if raised, ok := results[1].(*lua.Table); ok {
-			text := a.Index(raised, "err")
-			if _, ok := lua.ToText(text); ok {
-				return lua.Results(false, text)
-			}
-			return append(results, text)
-		}
-	}
-	return results
 }

@@ -162,7 +162,7 @@ func TestScriptsThatFail(t *testing.T) {
 		"return 1" + strings.Repeat(", 1", 250):                               "too complex",
 		strings.Repeat(" ", script.MaxBytes+1):                                "the limit is 128 KiB",
 	}
-	for _, name := range strings.Fields("io os debug package require dofile loadfile print setfenv getfenv module newproxy") {
+	for _, name := range strings.Fields("io debug package require dofile loadfile print setfenv getfenv module newproxy") {
 		cases["return "+name] = "nonexistent global variable"
 	}
 	for text, want := range cases {

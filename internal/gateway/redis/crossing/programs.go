@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
@@ -88,7 +89,7 @@ func (o *observed) Holds(key []byte) bool {
 		}
 	}
 	held := o.Rows.Holds(key)
-	if held && !o.seen[string(key)] && len(o.undeclared) < maxUndeclared {
+	if held && !database.IsInternal(key) && !o.seen[string(key)] && len(o.undeclared) < maxUndeclared {
 		o.seen[string(key)] = true
 		o.undeclared = append(o.undeclared, bytes.Clone(key))
 	}

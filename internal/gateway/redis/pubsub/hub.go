@@ -64,6 +64,8 @@ type Topic struct {
 // Hub has the subscriptions of one node, and forwards messages to the hubs of the others. It is safe for concurrent use.
 type Hub struct {
 	onSignal atomic.Pointer[func([]byte)]
+	// onRequest has the handlers of OnRequest by their names.
+	onRequest sync.Map
 	adminv1.UnimplementedChannelServiceServer
 	cfg           Config
 	dropped, slow prometheus.Counter
@@ -135,6 +137,9 @@ func (h *Hub) deliver(m *Message, label string) (receivers int) {
 	if handle := h.onSignal.Load(); handle != nil && m.GetNamespaceId() == signalNamespace {
 		(*handle)(m.GetPayload())
 		return 0
+	}
+	if handle := h.handlerOf(m); handle != nil {
+		return handle(m.GetPayload())
 	}
 	topics := []Topic{{m.GetNamespaceId(), string(m.GetChannel()), false}}
 	for _, pattern := range h.patterns(m.GetNamespaceId()) {

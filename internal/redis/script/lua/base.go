@@ -160,7 +160,7 @@ func selectValues(a Args) []Value {
 
 func unpack(a Args) []Value {
 	table := a.table(1)
-	first, last := a.OptionalInt(2, 1), a.OptionalInt(3, a.length(table))
+	first, last := a.OptionalInt(2, 1), a.OptionalInt(3, a.Length(table))
 	if last-first+1+len(a.Values) > maxNativeValues {
 		a.Errorf("too many results to unpack")
 	}
@@ -206,7 +206,8 @@ func parseUnsigned(s string, base int) (float64, bool) {
 	if negative || at(s, 0) == '+' {
 		s = s[1:]
 	}
-	if base == 16 && at(s, 0) == '0' && at(s, 1)|0x20 == 'x' {
+	hasPrefix := func(letter byte) bool { return at(s, 0) == '0' && at(s, 1)|0x20 == letter }
+	if (base == 16 && hasPrefix('x')) || (base == 2 && hasPrefix('b')) {
 		s = s[2:]
 	}
 	isDigitOfBase := func(c byte) bool { return isDigit(c) && int(c-'0') < base || isLetter(c) && int(c|0x20-'a')+10 < base }

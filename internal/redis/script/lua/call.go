@@ -10,6 +10,8 @@ type Function struct {
 	native   Native
 	proto    *prototype
 	upvalues []*Value
+	// usesItsThread is set for a native function that works only in the thread that has made it.
+	usesItsThread bool
 }
 
 // NewFunction returns a native function as a value.

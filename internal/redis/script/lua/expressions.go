@@ -233,7 +233,7 @@ func (e *length) eval(t *Thread) Value {
 	case string:
 		return float64(len(v))
 	case *Table:
-		return float64(t.length(v))
+		return float64(t.Length(v))
 	default:
 		t.frame.line = e.line
 		t.wrongType("get length of", v, e.operand)

@@ -150,14 +150,14 @@ func match(a Args) []Value {
 func gmatch(a Args) []Value {
 	m, from := a.newMatcher(), 0
 	a.Charge(matcherBytes)
-	return Results(NewFunction(func(Args) []Value {
+	return Results(&Function{usesItsThread: true, native: func(Args) []Value {
 		start, end := m.search(from, false)
 		if start < 0 {
 			return nil
 		}
 		from = max(end, start+1)
 		return m.values(start, end)
-	}))
+	}})
 }
 
 func gsub(a Args) []Value {

@@ -52,6 +52,9 @@ func (table *Table) Clone() *Table {
 	return &Table{array: slices.Clone(table.array), entries: slices.Clone(table.entries), free: table.free, meta: table.meta}
 }
 
+// Metatable returns the metatable, or nil.
+func (table *Table) Metatable() *Table { return table.meta }
+
 // SetMetatable sets the metatable, which may be nil.
 func (t *Thread) SetMetatable(table, meta *Table) {
 	t.checkWritable(table)
@@ -269,8 +272,8 @@ func (t *Thread) resize(table *Table, elements, entries int) {
 	}
 }
 
-// length returns a position that has a value while the next one has none, or 0. It searches by bisection.
-func (t *Thread) length(table *Table) int {
+// Length returns a position that has a value while the next one has none, or 0. It searches by bisection.
+func (t *Thread) Length(table *Table) int {
 	present, absent := 0, len(table.array)
 	if absent == 0 || table.array[absent-1] != nil {
 		for present, absent = absent, absent+1; t.Element(table, absent) != nil; present, absent = absent, 2*absent {

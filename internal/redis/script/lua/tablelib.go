@@ -11,7 +11,7 @@ func concat(a Args) []Value {
 		between = a.Text(2)
 	}
 	table, b := a.table(1), Buffer{Thread: a.Thread}
-	for i, last := a.OptionalInt(3, 1), a.OptionalInt(4, a.length(table)); i <= last; i++ {
+	for i, last := a.OptionalInt(3, 1), a.OptionalInt(4, a.Length(table)); i <= last; i++ {
 		s, ok := ToText(a.Element(table, i))
 		if !ok {
 			a.Errorf("invalid value (%s) at index %d in table for 'concat'", TypeName(a.Element(table, i)), i)
@@ -35,7 +35,7 @@ func forEach(a Args) []Value {
 
 func forEachElement(a Args) []Value {
 	table, f := a.table(1), a.function(2)
-	for i := range a.length(table) {
+	for i := range a.Length(table) {
 		if result := a.callOne(f, float64(i+1), a.Element(table, i+1)); result != nil {
 			return Results(result)
 		}
@@ -43,7 +43,7 @@ func forEachElement(a Args) []Value {
 	return nil
 }
 
-func getLength(a Args) []Value { return Results(float64(a.length(a.table(1)))) }
+func getLength(a Args) []Value { return Results(float64(a.Length(a.table(1)))) }
 
 func setLength(a Args) []Value {
 	a.table(1)
@@ -63,7 +63,7 @@ func greatestKey(a Args) []Value {
 
 func insert(a Args) []Value {
 	table := a.table(1)
-	end := a.length(table) + 1
+	end := a.Length(table) + 1
 	position := end
 	if len(a.Values) == 3 {
 		position = a.Int(2)
@@ -79,7 +79,7 @@ func insert(a Args) []Value {
 
 func remove(a Args) []Value {
 	table := a.table(1)
-	last := a.length(table)
+	last := a.Length(table)
 	position := a.OptionalInt(2, last)
 	if position < 1 || position > last {
 		return nil
@@ -105,7 +105,7 @@ func sort(a Args) []Value {
 	if a.At(2) != nil {
 		s.order = a.function(2)
 	}
-	s.sort(1, a.length(s.table))
+	s.sort(1, a.Length(s.table))
 	return nil
 }
 

@@ -1,4 +1,4 @@
-// Package lua interprets Lua 5.1 with the results, the order of tables and the error messages of the interpreter in Redis 7.0 on
+// Package lua interprets Lua 5.1 with the results, the order of tables and the error messages of the interpreter in Redis 8 on
 // x86-64. It ends a program that takes too much memory, and counts steps so that it notices the deadline in any loop.
 // It does no I/O, has no coroutines, and knows no commands of Redis.
 //
@@ -48,13 +48,13 @@ type Environment struct {
 	Globals *Table
 	// StringMeta is the metatable of strings.
 	StringMeta *Table
-	// Host is for the native functions of the caller.
-	Host any
 }
 
 // Thread is a run of a program. It is not safe for concurrent use, but threads can share programs and frozen tables.
 type Thread struct {
 	Environment
+	// Host is for the native functions of the caller.
+	Host any
 	// Yield, unless it is nil, is called every few microseconds.
 	Yield func()
 	ctx   context.Context

@@ -19,6 +19,12 @@ func StartRedis(t *testing.T, flags ...string) string {
 	if err != nil {
 		t.Skip("there is no redis-server: make test-redis fetches it")
 	}
+	return StartServer(t, program, flags...)
+}
+
+// StartServer is StartRedis for the server program of any Redis or Valkey.
+func StartServer(t *testing.T, program string, flags ...string) string {
+	t.Helper()
 	address := loopback.Addresses(t, 1)[0]
 	host, port, _ := net.SplitHostPort(address)
 	cmd := exec.Command(program, "--port", port, "--bind", host, "--save", "", "--dir", t.TempDir())

@@ -158,8 +158,13 @@ type RedisClient struct {
 	ArgumentBytes     int64  `protobuf:"varint,21,opt,name=argument_bytes,json=argumentBytes,proto3" json:"argument_bytes,omitempty"`
 	QueuedBytes       int64  `protobuf:"varint,22,opt,name=queued_bytes,json=queuedBytes,proto3" json:"queued_bytes,omitempty"`
 	OutputBufferBytes int64  `protobuf:"varint,23,opt,name=output_buffer_bytes,json=outputBufferBytes,proto3" json:"output_buffer_bytes,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	LibraryVersion    string `protobuf:"bytes,24,opt,name=library_version,json=libraryVersion,proto3" json:"library_version,omitempty"`
+	// The letters of CLIENT CAPA.
+	Capabilities string `protobuf:"bytes,25,opt,name=capabilities,proto3" json:"capabilities,omitempty"`
+	// Set after MONITOR.
+	Monitors      bool `protobuf:"varint,26,opt,name=monitors,proto3" json:"monitors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RedisClient) Reset() {
@@ -353,6 +358,27 @@ func (x *RedisClient) GetOutputBufferBytes() int64 {
 	return 0
 }
 
+func (x *RedisClient) GetLibraryVersion() string {
+	if x != nil {
+		return x.LibraryVersion
+	}
+	return ""
+}
+
+func (x *RedisClient) GetCapabilities() string {
+	if x != nil {
+		return x.Capabilities
+	}
+	return ""
+}
+
+func (x *RedisClient) GetMonitors() bool {
+	if x != nil {
+		return x.Monitors
+	}
+	return false
+}
+
 var File_kvasir_admin_v1_roster_proto protoreflect.FileDescriptor
 
 const file_kvasir_admin_v1_roster_proto_rawDesc = "" +
@@ -363,7 +389,7 @@ const file_kvasir_admin_v1_roster_proto_rawDesc = "" +
 	"\x04kill\x18\x02 \x03(\x03R\x04kill\"h\n" +
 	"\x14DescribePortResponse\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x126\n" +
-	"\aclients\x18\x02 \x03(\v2\x1c.kvasir.admin.v1.RedisClientR\aclients\"\xd1\x05\n" +
+	"\aclients\x18\x02 \x03(\v2\x1c.kvasir.admin.v1.RedisClientR\aclients\"\xba\x06\n" +
 	"\vRedisClient\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12#\n" +
@@ -390,7 +416,10 @@ const file_kvasir_admin_v1_roster_proto_rawDesc = "" +
 	"\x12input_buffer_bytes\x18\x14 \x01(\x03R\x10inputBufferBytes\x12%\n" +
 	"\x0eargument_bytes\x18\x15 \x01(\x03R\rargumentBytes\x12!\n" +
 	"\fqueued_bytes\x18\x16 \x01(\x03R\vqueuedBytes\x12.\n" +
-	"\x13output_buffer_bytes\x18\x17 \x01(\x03R\x11outputBufferBytes2l\n" +
+	"\x13output_buffer_bytes\x18\x17 \x01(\x03R\x11outputBufferBytes\x12'\n" +
+	"\x0flibrary_version\x18\x18 \x01(\tR\x0elibraryVersion\x12\"\n" +
+	"\fcapabilities\x18\x19 \x01(\tR\fcapabilities\x12\x1a\n" +
+	"\bmonitors\x18\x1a \x01(\bR\bmonitors2l\n" +
 	"\rRosterService\x12[\n" +
 	"\fDescribePort\x12$.kvasir.admin.v1.DescribePortRequest\x1a%.kvasir.admin.v1.DescribePortResponseB:Z8github.com/kvasirdb/kvasir/proto/kvasir/admin/v1;adminv1b\x06proto3"
 
