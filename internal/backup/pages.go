@@ -20,7 +20,7 @@ func WithPages(read func(prefix []byte) iter.Seq2[Record, error], prefix []byte,
 			for rec, err := range records {
 				if partition.IsPage(rec.Key) {
 					id, number := partition.SplitPageKey(rec.Key)
-					if number == partition.OwnerPage {
+					if number == partition.OwnerPage || partition.IsTimer(rec.Key) {
 						owner, owned = rec.Value, id
 					}
 					if !withPages || !to.HasCollections() || !bytes.Equal(id, owned) || !bytes.HasPrefix(owner, prefix) {

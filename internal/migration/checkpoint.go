@@ -1,6 +1,7 @@
 package migration
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -84,7 +85,7 @@ func (f *follower) commit(ctx context.Context) error {
 }
 
 // commandFailure matches the refusal of a program in which a command has replied with an error.
-var commandFailure = regexp.MustCompile(`([A-Z]+) of (key "(?:[^"\\]|\\.)*"): ((?:ERR|WRONGTYPE|NOGROUP|BUSYGROUP|INVALIDOBJ) (?s:.*)); nothing was written`)
+var commandFailure = regexp.MustCompile(`([A-Z]+)(?: of (key "(?:[^"\\]|\\.)*"))?: ((?:ERR|WRONGTYPE|NOGROUP|BUSYGROUP|INVALIDOBJ) (?s:.*)); nothing was written`)
 
 // failedCommand describes the command for which a batch was refused, if there is one. It has an option that Kvasir lacks, or needs a key
 // that was left out.
@@ -96,7 +97,10 @@ func failedCommand(err error) (omission, bool) {
 	if m == nil {
 		return omission{}, false
 	}
-	return omission{count: LeftOut{Commands: 1}, what: m[2], why: fmt.Sprintf("Kvasir cannot repeat the %s that Redis has run (%.200s)", m[1], m[3])}, true
+	if m[1] == "FUNCTION" {
+		return libraryOmission(fmt.Sprintf("Kvasir refuses it (%.200s)", m[3])), true
+	}
+	return omission{count: LeftOut{Commands: 1}, what: cmp.Or(m[2], "a command"), why: fmt.Sprintf("Kvasir cannot repeat the %s that Redis has run (%.200s)", m[1], m[3])}, true
 }
 
 // storeAllBut leaves out the commands of a batch that fail. The checkpoint of the batch counts the one that is known, and the next
@@ -192,10 +196,12 @@ func (f *follower) recall(ctx context.Context) (client.Version, error) {
 
 // claim takes the namespace over (rule 2), if nobody has written it since the checkpoint of a version. It notes the deferred expiries meanwhile.
 func (f *follower) claim(ctx context.Context, since client.Version) error {
-	foreign := false
+	foreign, mayHaveExpired := false, f.encoded != "" && isPast(f.stored.SafeUntil) // the removal of expired fields is a write
+	f.expiries.hashes.overflown = true                                              // nothing tells which have deferred fields
 	err := f.to.records(ctx, nil, func(page []client.Record) error {
 		for _, r := range page {
-			if foreign = r.Version.Timestamp > since.Timestamp; foreign {
+			foreign = r.Version.Timestamp > since.Timestamp && !(mayHaveExpired && f.to.isSwept(ctx, r.Key))
+			if foreign {
 				return ErrNotEmpty
 			} else if at := r.ExpiresAt.UnixMilli(); isDeferred(at) {
 				f.expiries.stored(string(r.Key), at)
@@ -203,6 +209,11 @@ func (f *follower) claim(ctx context.Context, since client.Version) error {
 		}
 		return nil
 	})
+	if err == nil {
+		var stored client.Value
+		stored, err = f.to.storedLibraries(ctx)
+		foreign = stored.Receipt.Version.Timestamp > since.Timestamp
+	}
 	if foreign {
 		if now, err := f.readCheckpoint(ctx); err != nil || string(now.Value) != f.encoded {
 			return errors.Join(errContested, err)

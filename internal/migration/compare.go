@@ -23,7 +23,7 @@ const expirySlack = 2 * time.Second
 // unequal is a key whose entries in two stores differ.
 type unequal struct {
 	a, b *entry
-	// contents is set if only these do. lacking is set if they differ only in what no namespace can have.
+	// contents is set if only these do. lacking is set if no namespace can have the key.
 	contents, lacking bool
 	// state is equal for equal states of a.
 	state string
@@ -60,7 +60,7 @@ func differences(ctx context.Context, a, b store, keys []string, yield func([]un
 
 func differ(ctx context.Context, a, b *entry) (u unequal, _ bool, _ error) {
 	u = unequal{a: a, b: b, state: fmt.Sprint(a.kind, a.length)}
-	u.lacking = a.lacks != "" && a.refused != ""
+	u.lacking = a.excluded
 	apart := time.Duration(min(max(a.expiresAt-b.expiresAt, b.expiresAt-a.expiresAt), 1<<40)) * time.Millisecond
 	if a.refused != "" || b.refused != "" || a.kind != b.kind || apart > expirySlack {
 		return u, true, nil
@@ -80,8 +80,7 @@ func differ(ctx context.Context, a, b *entry) (u unequal, _ bool, _ error) {
 		}
 	}
 	if digests[0] == digests[1] {
-		u.contents, u.lacking = false, a.lacks != b.lacks
-		return u, u.lacking, nil
+		return u, false, nil
 	}
 	u.state = fmt.Sprint(xxhash.Sum64String(digests[0]))
 	return u, true, nil
@@ -117,7 +116,7 @@ type Difference struct {
 	How      string
 	// Busy is set if Redis has changed the key between the attempts. A follower may just be behind then.
 	Busy bool
-	// Lacking is set if the key differs only in what no namespace can have.
+	// Lacking is set if no namespace can have the key, and for a library of functions, whose name is Key.
 	Lacking bool
 }
 
@@ -199,6 +198,12 @@ func Compare(ctx context.Context, r *Redis, n Namespace, progress func(Compariso
 	if err == nil {
 		err = settle()
 	}
+	if err == nil {
+		err = compareLibraries(ctx, from, n, func(name, how string) {
+			c.Different++
+			found(Difference{Key: name, How: how, Lacking: true})
+		})
+	}
 	if err != nil {
 		return c, err
 	}
@@ -227,14 +232,14 @@ func (c *Comparison) count(r *Redis, u unequal, busy bool) Difference {
 		d.How = "only in Kvasir"
 	case a.kind != b.kind:
 		d.How = fmt.Sprintf("a %s in Redis, and a %s in Kvasir", a.kind, b.kind)
-	case u.lacking:
-		d.How = a.lacks
 	case !u.contents:
 		d.How = fmt.Sprintf("expires %s in Redis, and %s in Kvasir", expiryText(a), expiryText(b))
 	case a.kind == "string":
 		d.How = "the values differ"
 	case a.length != b.length:
 		d.How = fmt.Sprintf("the %s has %d members in Redis, and %d in Kvasir", a.kind, a.length, b.length)
+	case a.kind == "hash":
+		d.How = "the fields of the hash differ, or their expiries"
 	default:
 		d.How = fmt.Sprintf("the members of the %s differ", a.kind)
 	}

@@ -27,13 +27,15 @@ type entry struct {
 	// value and members are set by fill. A collection that is not small has no members here.
 	value   string
 	members []dump.Member
+	// fieldsMayExpire is set by fill, too.
+	fieldsMayExpire bool
 	// refused is why the key cannot be read, unless it is "".
 	refused dump.Refusal
-	// lacks is what no namespace can have of the key, unless it is "". If that is all of it, refused says the same.
-	lacks string
+	// excluded is set if it is refused because no namespace can have it.
+	excluded bool
 }
 
-func (e *entry) exclude(why string) { e.refused, e.lacks = dump.Refusal(why), why }
+func (e *entry) exclude(why string) { e.refused, e.excluded = dump.Refusal(why), true }
 
 const absent = "none"
 
@@ -177,16 +179,27 @@ func fill(ctx context.Context, entries []*entry) error {
 	if err != nil {
 		return err
 	}
-	return noteFieldExpiries(ctx, entries)
+	return fillFieldExpiries(ctx, entries)
 }
 
 // pieces yields the members of a collection. A dump.Refusal concerns only this key.
 // REQUIRES: it was filled.
 func (e *entry) pieces(ctx context.Context) iter.Seq2[[]dump.Member, error] {
-	if e.isSmall() {
-		return func(yield func([]dump.Member, error) bool) { yield(e.members, nil) }
+	return func(yield func([]dump.Member, error) bool) {
+		if e.isSmall() {
+			yield(e.withRealExpiries(e.members), nil)
+			return
+		}
+		for members, err := range e.dumpKey(ctx).Pieces(false) {
+			if !yield(e.withRealExpiries(members), err) {
+				return
+			}
+		}
 	}
-	return dump.Key{Name: e.in.spell(e.key), Type: e.kind, Do: func(words ...string) (any, error) {
+}
+
+func (e *entry) dumpKey(ctx context.Context) dump.Key {
+	return dump.Key{Name: e.in.spell(e.key), Type: e.kind, FieldsMayExpire: e.fieldsMayExpire, Do: func(words ...string) (any, error) {
 		replies, err := e.in.run(ctx, []command{{e.key, words}})
 		if err != nil {
 			return nil, err
@@ -194,7 +207,7 @@ func (e *entry) pieces(ctx context.Context) iter.Seq2[[]dump.Member, error] {
 			return nil, refusal
 		}
 		return replies[0], nil
-	}}.Pieces(false)
+	}}
 }
 
 // digest returns what is equal for equal contents. It leaves out what the stores keep in different ways: the order of unordered members, the

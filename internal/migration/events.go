@@ -1,6 +1,7 @@
 package migration
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -51,16 +52,13 @@ func followEvents(ctx context.Context, r *Redis, n Namespace, o *Options) (Resul
 	if err == nil {
 		err = m.confirmEvents(ctx, from, n)
 	}
-	if err == nil {
-		err = m.omitFunctions(ctx)
-	}
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
 	return m.end(), err
 }
 
-// checkEvents returns an error if it is known that the events are off, or that a copy would lack something.
+// checkEvents returns an error if it is known that the events are off.
 func (m *mirror) checkEvents(ctx context.Context, from *redisStore) error {
 	if err := from.open(ctx); err != nil {
 		return err
@@ -83,15 +81,7 @@ func (m *mirror) checkEvents(ctx context.Context, from *redisStore) error {
 	if _, err := from.writeCounts(ctx); err != nil {
 		m.Warn("the follower will not be able to confirm a switch, because " + err.Error())
 	}
-	return m.omitFunctions(ctx)
-}
-
-func (m *mirror) omitFunctions(ctx context.Context) error {
-	gaps, err := m.redis.Gaps(ctx)
-	if err != nil || gaps.Libraries == 0 {
-		return err
-	}
-	return m.omit(functionsOmission(gaps.Libraries))
+	return nil
 }
 
 // listen reports the events of all primaries until one of them fails or is replaced.
@@ -173,6 +163,7 @@ func (m *mirror) noteEventsOn() {
 }
 
 func (m *mirror) receive(conn redis.PubSubConn) error {
+	var expiredHash []byte // the key of the last event if that was hexpired: a del follows it for the last field
 	for {
 		switch message := conn.Receive().(type) {
 		case error:
@@ -181,8 +172,13 @@ func (m *mirror) receive(conn redis.PubSubConn) error {
 			m.noteEventsOn()
 			digits, event, _ := strings.Cut(strings.TrimPrefix(message.Channel, "__keyevent@"), "__:")
 			number := int(numberOf(digits))
+			ended := event == "expired" || event == "evicted" || event == "hexpired" || (event == "del" && expiredHash != nil && bytes.Equal(message.Data, expiredHash))
+			expiredHash = nil
+			if event == "hexpired" {
+				expiredHash = message.Data
+			}
 			if key, err := m.redis.stored(number, string(message.Data)); err == nil && m.redis.wants(number) && event != "keymiss" { // the last comparison has the error
-				m.changed(key, event != "expired" && event != "evicted")
+				m.changed(key, !ended)
 			}
 		}
 	}

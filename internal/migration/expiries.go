@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -36,10 +37,8 @@ type expiries struct {
 	// safeUntil is not after the earliest expiry that is not deferred. A sweep begins lead before that, and defers twice as far.
 	safeUntil int64
 	lead      time.Duration
-	// deferred has at least the keys whose expiries are, unless overflown is set.
-	deferred      map[string]bool
-	deferredBytes int
-	overflown     bool
+	// deferred has at least the keys whose expiries are, and hashes those with such fields.
+	deferred, hashes keySet
 	// moved has keys that have got the expiry of another one.
 	moved []string
 	// sweep is nil unless one is under way.
@@ -51,23 +50,57 @@ type sweep struct {
 	token []byte
 	// earliest is the next safeUntil.
 	earliest int64
+	// keysDone is set once all keys were read. Then the fields are deferred that expire before fieldsUntil, of which fieldsFrom is the first.
+	keysDone                bool
+	fieldsFrom, fieldsUntil int64
+}
+
+// keySet has some keys, or stands for all once it is overflown.
+type keySet struct {
+	keys      map[string]bool
+	bytes     int
+	overflown bool
+}
+
+func (s *keySet) add(key string) {
+	s.overflown = s.overflown || s.bytes > maxDeferredBytes
+	if s.overflown || s.keys[key] {
+		return
+	}
+	if s.keys == nil {
+		s.keys = map[string]bool{}
+	}
+	s.keys[key], s.bytes = true, s.bytes+len(key)+64
+}
+
+func (s *keySet) remove(key string) {
+	if s.keys[key] {
+		delete(s.keys, key)
+		s.bytes -= len(key) + 64
+	}
 }
 
 func newExpiries(safeUntil int64, lead time.Duration) expiries {
-	return expiries{safeUntil: safeUntil, lead: max(lead, minLead), deferred: map[string]bool{}}
+	return expiries{safeUntil: safeUntil, lead: max(lead, minLead)}
+}
+
+func (e *expiries) isNear(at int64) bool { return at < time.Now().Add(2*e.lead).UnixMilli() }
+
+// noteUndeferred notes that a key or a field gets its real expiry.
+func (e *expiries) noteUndeferred(at int64) {
+	e.safeUntil = min(e.safeUntil, at)
+	if e.sweep != nil {
+		e.sweep.earliest = min(e.sweep.earliest, at)
+	}
 }
 
 // stored returns the expiry that a key gets for one of Redis, or for one that it has.
 func (e *expiries) stored(key string, at int64) int64 {
-	if !isDeferred(at) && at >= time.Now().Add(2*e.lead).UnixMilli() {
-		if e.safeUntil = min(e.safeUntil, at); e.sweep != nil {
-			e.sweep.earliest = min(e.sweep.earliest, at)
-		}
+	if !isDeferred(at) && !e.isNear(at) {
+		e.noteUndeferred(at)
 		return at
 	}
-	if e.overflown = e.overflown || e.deferredBytes > maxDeferredBytes; !e.overflown && !e.deferred[key] {
-		e.deferred[key], e.deferredBytes = true, e.deferredBytes+len(key)+64
-	}
+	e.deferred.add(key)
 	if isDeferred(at) {
 		return at
 	}
@@ -76,10 +109,16 @@ func (e *expiries) stored(key string, at int64) int64 {
 
 func (e *expiries) forget(keys []string) {
 	for _, key := range keys {
-		if e.deferred[key] {
-			delete(e.deferred, key)
-			e.deferredBytes -= len(key) + 64
-		}
+		e.deferred.remove(key)
+		e.hashes.remove(key)
+	}
+}
+
+// copied notes that a key has got the value and the expiry of another.
+func (e *expiries) copied(from, to string) {
+	e.moved = append(e.moved, to)
+	if e.hashes.keys[from] {
+		e.hashes.add(to)
 	}
 }
 
@@ -125,26 +164,44 @@ func (f *follower) deferExpiries(ctx context.Context, budget time.Duration) erro
 		if e.sweep == nil {
 			e.sweep = &sweep{began: time.Now(), earliest: math.MaxInt64}
 		}
-		if err := f.insist(ctx, func() error {
-			page, next, err := f.to.page(ctx, nil, e.sweep.token)
-			for _, r := range page {
-				f.review(string(r.Key), r.ExpiresAt.UnixMilli())
-			}
-			if err == nil {
-				e.sweep.token = next
-			}
-			return err
-		}); err != nil {
+		done, err := f.sweepOn(ctx, e.sweep)
+		if err != nil {
 			return err
 		}
-		if err := f.commit(ctx); err != nil {
-			return err
-		}
-		if len(e.sweep.token) == 0 {
+		if done {
 			e.safeUntil, e.lead, e.sweep = e.sweep.earliest, max(3*time.Since(e.sweep.began), minLead), nil
 		}
 	}
 	return f.commit(ctx)
+}
+
+// sweepOn does a step of a sweep, and reports whether that was the last one.
+func (f *follower) sweepOn(ctx context.Context, s *sweep) (done bool, _ error) {
+	if s.keysDone {
+		return f.deferFields(ctx, s)
+	}
+	var page []client.Record
+	var next []byte
+	if err := f.insist(ctx, func() (err error) {
+		page, next, err = f.to.page(ctx, nil, s.token)
+		return err
+	}); err != nil {
+		return false, err
+	}
+	// The record of a hash expires with its last field, so the expiry of the key has to be asked for before it is changed.
+	var near []string
+	for _, r := range page {
+		if at := r.ExpiresAt.UnixMilli(); at > 0 && f.expiries.isNear(at) {
+			near = append(near, string(r.Key))
+		} else if at > 0 {
+			f.expiries.stored(string(r.Key), at)
+		}
+	}
+	if err := f.expiriesOf(ctx, near, f.review); err != nil {
+		return false, err
+	}
+	s.token, s.keysDone = next, len(next) == 0
+	return false, f.commit(ctx)
 }
 
 // restoreExpiries gives all keys the expiries that they have in Redis.
@@ -159,10 +216,10 @@ func (f *follower) restoreExpiries(ctx context.Context) error {
 		}
 		return f.commit(ctx)
 	}
-	if f.expiries.overflown {
+	if f.expiries.deferred.overflown {
 		return f.insist(ctx, func() error { return f.to.scan(ctx, restore) })
 	}
-	for keys := range slices.Chunk(slices.Sorted(maps.Keys(f.expiries.deferred)), batchCommands) {
+	for keys := range slices.Chunk(slices.Sorted(maps.Keys(f.expiries.deferred.keys)), batchCommands) {
 		if err := restore(keys); err != nil {
 			return err
 		}

@@ -116,6 +116,9 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 		err = m.confirm(ctx, n, token)
 	}
 	if err == nil {
+		err = m.copyLibraries(ctx)
+	}
+	if err == nil {
 		err = to.checkKept(ctx, before)
 	}
 	if cause := context.Cause(ctx); cause != nil {
@@ -128,13 +131,13 @@ func ExportAndFollow(ctx context.Context, n Namespace, r *Redis, o Options) (Res
 func (m *mirror) confirm(ctx context.Context, n Namespace, token []byte) error {
 	m.Show(Status{Phase: Confirming})
 	quietAt := time.Now()
-	options := []client.CallOption{client.Namespace(n.Name), client.NoList(), client.From(token), client.Until(quietAt), clientopt.Peek()}
-	for change, err := range n.Client.Watch(ctx, client.Range{KeysOnly: true}, options...) {
+	options := []client.CallOption{client.Namespace(n.Name), client.NoList(), client.From(token), client.Until(quietAt), clientopt.Peek(), clientopt.Raw()}
+	for change, err := range n.Client.Watch(ctx, n.watched(), options...) {
 		if err != nil {
 			return err
 		}
 		if change.Kind != client.Watermark && isUsers(change.Key) && m.redis.has(string(change.Key)) {
-			m.changed(string(change.Key), change.Time.After(quietAt.Add(-quietTime/2)))
+			m.changed(string(change.Key), change.Time.After(quietAt.Add(-quietTime/2)) && !n.isSwept(ctx, change.Key))
 		}
 	}
 	err := m.catchUp(ctx)
@@ -144,11 +147,19 @@ func (m *mirror) confirm(ctx context.Context, n Namespace, token []byte) error {
 	return err
 }
 
+// watched returns the range for a raw watch. Only the value of a hash tells whether an application has written it, or its fields have expired.
+func (n Namespace) watched() client.Range {
+	if n.HasHeads() {
+		return client.Range{End: n.Partition.UserEnd(nil)}
+	}
+	return client.Range{KeysOnly: true}
+}
+
 // watch reports the changes of a namespace, and keeps the token of its latest watermark in a channel.
 func (m *mirror) watch(ctx context.Context, n Namespace, watermarks chan []byte) error {
 	for begun := false; ; chans.Await(ctx, time.After(retryPause)) {
 		missed := begun
-		for change, err := range n.Client.Watch(ctx, client.Range{KeysOnly: true}, client.Namespace(n.Name), client.NoList()) {
+		for change, err := range n.Client.Watch(ctx, n.watched(), client.Namespace(n.Name), client.NoList(), clientopt.Raw()) {
 			switch {
 			case errors.Is(err, client.ErrTokenTooOld):
 			case err != nil:
@@ -164,7 +175,7 @@ func (m *mirror) watch(ctx context.Context, n Namespace, watermarks chan []byte)
 				}
 				watermarks <- change.Token
 			case isUsers(change.Key) && m.redis.has(string(change.Key)):
-				m.changed(string(change.Key), true)
+				m.changed(string(change.Key), !wasSwept(change.Value))
 			}
 		}
 		if ctx.Err() != nil {

@@ -7,32 +7,27 @@ import (
 	"strings"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/redis/rdb"
 	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
-// noteFieldExpiries sets lacks of the hashes of a Redis whose fields expire, as they can since Redis 7.4 and Valkey 9.
+// fillFieldExpiries adds the expiries to the fields of small hashes, and has those of large ones read with their fields.
 // REQUIRES: the entries are of one store, and the small ones have their members.
-func noteFieldExpiries(ctx context.Context, entries []*entry) error {
+func fillFieldExpiries(ctx context.Context, entries []*entry) error {
 	hashes := slices.DeleteFunc(slices.Clone(entries), func(e *entry) bool { return e.kind != "hash" || e.refused != "" })
 	if len(hashes) == 0 {
 		return nil
 	}
-	s, isRedis := hashes[0].in.(*redisStore)
-	if !isRedis || !s.mayHaveFieldExpiries() {
+	s := hashes[0].in
+	if server, isRedis := s.(*redisStore); isRedis && !server.mayHaveFieldExpiries() {
 		return nil
 	}
-	var small []*entry
 	for _, e := range hashes {
-		if e.isSmall() {
-			small = append(small, e)
-		} else if err := e.noteFieldExpiriesByPieces(ctx); err != nil {
-			return err
-		}
+		e.fieldsMayExpire = true
 	}
-	replies, err := s.run(ctx, topology.Convert(small, func(e *entry) command { return e.askExpiries(e.members) }))
-	for i, reply := range replies {
-		small[i].noteExpiries(reply)
+	small := slices.DeleteFunc(hashes, func(e *entry) bool { return !e.isSmall() })
+	replies, err := s.run(ctx, topology.Convert(small, func(e *entry) command { return command{e.key, dump.AskExpiries(s.spell(e.key), e.members)} }))
+	for i := 0; i < len(small) && err == nil; i++ {
+		small[i].noteExpiries(replies[i])
 	}
 	return err
 }
@@ -45,42 +40,32 @@ func (s *redisStore) mayHaveFieldExpiries() bool {
 	})
 }
 
-func (e *entry) noteFieldExpiriesByPieces(ctx context.Context) error {
-	for members, err := range e.pieces(ctx) {
-		if _, refused := err.(dump.Refusal); refused { // reading the members reports that
-			return nil
-		} else if err != nil {
-			return err
+// noteExpiries takes the reply to dump.AskExpiries for a small hash.
+func (e *entry) noteExpiries(reply any) {
+	switch refusal, refused := reply.(dump.Refusal); {
+	case !refused:
+		e.members = dump.WithExpiries(e.members, reply)
+		if len(e.members) == 0 {
+			e.kind, e.expiresAt = absent, 0
 		}
-		replies, err := e.in.run(ctx, []command{e.askExpiries(members)})
-		if err != nil || e.noteExpiries(replies[0]) {
-			return err
-		}
-	}
-	return nil
-}
-
-func (e *entry) askExpiries(members []dump.Member) command {
-	fields := topology.Convert(members, func(m dump.Member) string { return m[0] })
-	return commandFor(e.in, e.key, "hpexpiretime", append([]string{"fields", strconv.Itoa(len(fields))}, fields...)...)
-}
-
-// noteExpiries takes a reply to askExpiries, and reports whether that decides for the whole hash.
-func (e *entry) noteExpiries(reply any) (decided bool) {
-	refusal, refused := reply.(dump.Refusal)
-	times, _ := reply.([]any)
-	switch {
 	case strings.HasPrefix(string(refusal), "WRONGTYPE"):
 		e.refused = errChanged
 	case strings.HasPrefix(string(refusal), "NOPERM"):
 		e.refused = "it is not known whether fields of the hash expire: give the user +hpexpiretime or +info"
-	case slices.ContainsFunc(times, isTime):
-		e.lacks = rdb.FieldsExpire
+	case !dump.LacksExpiries(refusal):
+		e.refused = refusal
 	}
-	return refused || e.lacks != "" // an older server refuses the command
 }
 
-func isTime(reply any) bool {
-	at, is := reply.(int64)
-	return is && at >= 0
+// withRealExpiries returns the fields of a hash with the expiries that the end of a follower will give them.
+func (e *entry) withRealExpiries(members []dump.Member) []dump.Member {
+	if _, own := e.in.(Namespace); !own || e.kind != "hash" {
+		return members
+	}
+	return topology.Convert(members, func(m dump.Member) dump.Member {
+		if at := m.FieldExpiry(); isDeferredField(at) {
+			return dump.Member{m[0], m[1], strconv.FormatInt(at-fieldDeferral, 10)}
+		}
+		return m
+	})
 }

@@ -263,7 +263,7 @@ func (f *follower) loadSnapshots(ctx context.Context, replicas []*replica) error
 		return err
 	}
 	f.guarded = true
-	libraries := int64(0)
+	var codes []string
 	for shard, p := range replicas {
 		notes, err := p.snapshot(func(piece rdb.Piece) error {
 			if !f.owns(shard, piece.Key) {
@@ -282,12 +282,9 @@ func (f *follower) loadSnapshots(ctx context.Context, replicas []*replica) error
 		if err != nil {
 			return err
 		}
-		libraries = max(libraries, int64(notes.Functions)) // each shard has them all
+		codes = append(codes, notes.Libraries...)
 	}
-	if libraries > 0 {
-		return f.omit(functionsOmission(libraries))
-	}
-	return nil
+	return f.loadLibraries(ctx, codes)
 }
 
 // owns reports whether a shard has the slot of a key. While a slot moves, and for a while afterwards, two servers have its keys. What the
@@ -418,8 +415,11 @@ func (f *follower) takeCommand(ctx context.Context, shard int, cmd replicated) (
 	if len(commands) > 0 {
 		f.status.Changes++
 	}
-	return f.at.LeftOut != before || (len(commands) > 0 && !isDeletion(commands[0])), nil
+	return f.at.LeftOut != before || (len(commands) > 0 && !mayBeExpiry(commands[0])), nil
 }
+
+// mayBeExpiry reports whether Redis sends a command by itself, for a key or a field that has expired.
+func mayBeExpiry(words []string) bool { return isDeletion(words) || words[0] == "hdel" }
 
 // finish leaves the namespace to the programs.
 func (f *follower) finish(ctx context.Context) error {
@@ -428,6 +428,9 @@ func (f *follower) finish(ctx context.Context) error {
 		return err
 	}
 	if err := f.restoreExpiries(ctx); err != nil {
+		return err
+	}
+	if err := f.restoreFields(ctx); err != nil {
 		return err
 	}
 	_, err := f.swap(ctx, "", nil, nil)

@@ -30,8 +30,8 @@ func commandOmission(key, why string) omission {
 	return omission{count: LeftOut{Commands: 1}, what: fmt.Sprintf("key %.100q", key), why: why}
 }
 
-func functionsOmission(libraries int64) omission {
-	return omission{count: LeftOut{Libraries: libraries}, what: "FUNCTION LOAD", why: "Redis has functions, and Kvasir has only scripts"}
+func libraryOmission(why string) omission {
+	return omission{count: LeftOut{Libraries: 1}, what: "a library of functions", why: why}
 }
 
 // impassable is the error of a command at which each follower would stop again. Only a new snapshot leads past it.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
@@ -135,7 +136,10 @@ func (m *mirror) pass(ctx context.Context) (err error) {
 		}
 		return m.copyKeys(ctx, keys)
 	})
-	return err
+	if err != nil {
+		return err
+	}
+	return m.copyLibraries(ctx)
 }
 
 func (m *mirror) copyKeys(ctx context.Context, keys []string) error {
@@ -159,15 +163,14 @@ func (m *mirror) write(ctx context.Context, entries []*entry) error {
 	var commands []command
 	for _, e := range entries {
 		delete(m.refusals, e.key)
-		if e.lacks != "" {
-			if err := m.omit(keyOmission(e.key, e.lacks)); err != nil {
+		if e.excluded {
+			if err := m.omit(keyOmission(e.key, string(e.refused))); err != nil {
 				return err
 			}
 		}
-		excluded := e.lacks != "" && string(e.refused) == e.lacks
 		switch {
-		case excluded && len(e.key) > topology.MaxKeyBytes:
-		case excluded, e.kind == absent:
+		case e.excluded && len(e.key) > topology.MaxKeyBytes:
+		case e.excluded, e.kind == absent:
 			commands = append(commands, commandFor(m.to, e.key, "del"))
 		case e.refused != "":
 			m.refuse(e.key, e.refused)
@@ -226,7 +229,9 @@ func (m *mirror) writeCollection(ctx context.Context, e *entry, commands []comma
 func (m *mirror) send(ctx context.Context, commands []command) error {
 	replies, err := m.to.run(ctx, commands)
 	for i := 0; i < len(commands) && err == nil; i++ {
-		if refusal, is := replies[i].(dump.Refusal); is {
+		if refusal, is := replies[i].(dump.Refusal); is && commands[i].words[0] == "hpexpireat" && dump.LacksExpiries(refusal) {
+			m.refuse(commands[i].key, "fields of the hash expire, which needs Redis 7.4 or Valkey 9: they are stored without their expiries")
+		} else if is {
 			m.refuse(commands[i].key, refusal)
 		} else if claimed, is := replies[i].([]any); is && len(claimed) == 0 && commands[i].words[0] == "xclaim" {
 			m.trimmed[commands[i].key] = true
@@ -248,7 +253,11 @@ func (m *mirror) refuse(key string, why dump.Refusal) {
 // end returns the result.
 func (m *mirror) end() Result {
 	for _, key := range slices.Sorted(maps.Keys(m.refusals)) {
-		m.result.Refused = append(m.result.Refused, fmt.Errorf("key %.100q: %w", key, m.refusals[key]))
+		var refusal error = m.refusals[key]
+		if key != database.Functions {
+			refusal = fmt.Errorf("key %.100q: %w", key, refusal)
+		}
+		m.result.Refused = append(m.result.Refused, refusal)
 	}
 	return m.result
 }
@@ -293,10 +302,13 @@ func (m *mirror) follow(ctx context.Context) error {
 	return ErrUnfinished
 }
 
-// checkEmpty returns ErrNotEmpty if the target has keys that would be replaced.
+// checkEmpty returns ErrNotEmpty if the target has keys or functions that would be replaced.
 func (m *mirror) checkEmpty(ctx context.Context) error {
 	if m.Replace {
 		return nil
+	}
+	if have, _ := m.to.libraries(ctx); len(have) > 0 { // a failure shows in the scan, or when they are copied
+		return ErrNotEmpty
 	}
 	return m.to.scan(ctx, func(keys []string) error {
 		if slices.ContainsFunc(keys, m.redis.has) {

@@ -79,8 +79,6 @@ func versionOf(conn redis.Conn) int {
 type Gaps struct {
 	// Stale, unless it is nil, says that the server is a replica that has lost its primary.
 	Stale error
-	// Libraries counts the libraries of functions.
-	Libraries int64
 }
 
 // Gaps returns those that INFO shows. There are none for a user who lacks the permission for that.
@@ -93,7 +91,6 @@ func (r *Redis) Gaps(ctx context.Context) (g Gaps, _ error) {
 	}
 	for i, state := range states {
 		g.Stale = cmp.Or(g.Stale, state.checkLink(s.layout.Primaries[i]))
-		g.Libraries = max(g.Libraries, state.libraries)
 	}
 	return g, err
 }

@@ -27,6 +27,9 @@ type store interface {
 	fit(words []string) []string
 	// run returns a reply for each command, as dump.Parse does. Those of one key run in their order.
 	run(context.Context, []command) ([]any, error)
+	// libraries returns those of functions, and function runs a subcommand of FUNCTION. A dump.Refusal concerns only functions.
+	libraries(context.Context) (libraries, error)
+	function(ctx context.Context, words ...string) error
 }
 
 // command is one about a single key.

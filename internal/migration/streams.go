@@ -36,13 +36,7 @@ func (s *redisStore) fit(words []string) []string {
 	return words
 }
 
-// fit has Kvasir store a pending entry also if the stream no longer has it.
-func (n Namespace) fit(words []string) []string {
-	if words[0] == "xclaim" {
-		return append(words, "trimmed")
-	}
-	return words
-}
+func (n Namespace) fit(words []string) []string { return dump.ForKvasir(words) }
 
 // isBefore reports whether some server is known to be older than a version.
 func (s *redisStore) isBefore(major, minor int) bool {

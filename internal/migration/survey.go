@@ -135,8 +135,6 @@ func (s *Survey) add(ctx context.Context, r *Redis, e *entry, stock map[[2]strin
 	switch {
 	case e.refused != "":
 		s.refuse(key, string(e.refused))
-	case e.lacks != "":
-		s.refuse(key, e.lacks)
 	case partition.None.Reserves([]byte(e.key)):
 		s.refuse(key, "it begins with eight bytes 0xFF, which are reserved: rename it")
 	case longest > maxValueBytes:
@@ -169,8 +167,6 @@ func lacks(name string) bool {
 	words := topology.Convert(strings.Split(name, "|"), func(word string) []byte { return []byte(word) })
 	switch cmd := engine.Find(words); {
 	case slices.Contains(operating, string(words[0])), slices.Contains([]string{"function|list", "function|stats"}, name):
-		return false
-	case name == "hpexpiretime": // kvctl itself sends it
 		return false
 	case cmd == nil:
 		return true

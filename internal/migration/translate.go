@@ -41,10 +41,7 @@ func (f *follower) translate(ctx context.Context, shard int, args [][]byte) ([][
 	case "ping", "replconf", "multi", "exec", "publish", "spublish", "script":
 		return nil, nil
 	case "function":
-		if len(args) > 1 && isWord(args[1], "load", "restore") {
-			return nil, f.omit(functionsOmission(1))
-		}
-		return nil, nil
+		return f.translateFunction(ctx, textsOf(args))
 	case "swapdb":
 		if !slices.ContainsFunc(args[1:], func(number []byte) bool { return f.from.wants(int(numberOf(string(number)))) }) {
 			return nil, nil
@@ -64,29 +61,16 @@ func (f *follower) translate(ctx context.Context, shard int, args [][]byte) ([][
 	if cmd := engine.Find(args); cmd != nil && cmd.Has(engine.Script) {
 		return nil, impassable{errors.New("scripts come instead of their effects: set lua-replicate-commands of Redis to yes")}
 	}
-	r := rewrite(name, args)
-	if r.withGroups != nil {
-		has, err := f.hasGroups(ctx, at.Database, string(args[1]))
-		if err != nil {
-			return nil, err
-		}
-		if has {
-			r = *r.withGroups
-		}
-	}
-	if r.unsupported != "" {
-		f.warnOfUnsupported(r.unsupported)
-	}
-	if r.lacks != "" {
-		if err := f.omit(commandOmission(string(args[1]), r.lacks)); err != nil {
-			return nil, err
-		}
-	}
 	var commands [][]string
-	for _, args := range r.commands {
+	for _, args := range f.rewrite(name, args) {
 		words, err := f.withStoredKeys(shard, args)
 		if err != nil {
 			return nil, err
+		}
+		if words != nil && slices.Contains([]string{"hexpire", "hpexpire", "hexpireat", "hpexpireat"}, words[0]) {
+			if words, err = f.adaptHexpire(ctx, words); err != nil {
+				return nil, err
+			}
 		}
 		if words != nil {
 			commands = append(commands, f.adapt(at.Database, words)...)
@@ -95,30 +79,21 @@ func (f *follower) translate(ctx context.Context, shard int, args [][]byte) ([][
 	return commands, nil
 }
 
-// hasGroups reports whether a key is a stream with consumer groups after the commands so far, which it applies for that.
-func (f *follower) hasGroups(ctx context.Context, number int, key string) (bool, error) {
-	stored, err := f.keyOf(number, key)
-	if err != nil { // the command is left out anyway
-		return false, nil
-	}
+// ask returns the reply of the namespace after the commands so far, which it applies for that.
+func (f *follower) ask(ctx context.Context, c command) (reply any, _ error) {
 	if err := f.apply(ctx); err != nil {
-		return false, err
+		return nil, err
 	}
-	var groups []any
-	err = f.insist(ctx, func() error {
-		replies, err := f.to.run(ctx, []command{{stored, []string{"xinfo", "groups", stored}}})
-		groups, _ = replies[0].([]any)
+	err := f.insist(ctx, func() error {
+		replies, err := f.to.run(ctx, []command{c})
+		reply = replies[0]
 		return err
 	})
-	return len(groups) > 0, err
+	return reply, err
 }
 
 // omit leaves something out, and counts it in the checkpoint.
 func (f *follower) omit(one omission) error { return f.leaveOut(&f.at.LeftOut, one) }
-
-func (f *follower) warnOfUnsupported(command string) {
-	f.warnOnce(command, "an application sends "+command+", which Kvasir lacks: the follower copies its effect, but it will fail after the switch")
-}
 
 // withStoredKeys returns a command with the keys of the namespace, or nil if it is not applied.
 func (f *follower) withStoredKeys(shard int, args [][]byte) ([]string, error) {
@@ -231,19 +206,17 @@ func (f *follower) adapt(number int, words []string) [][]string {
 		words = f.adaptSet(words)
 	case "expire", "pexpire", "expireat", "pexpireat":
 		words = []string{"pexpireat", key, f.expiry(key, words[2], name[0] == 'e', !strings.HasSuffix(name, "at"))}
+	case "hsetex":
+		words = f.adaptHsetex(words)
 	case "restore":
+		words[3] = f.adaptPayload(key, words[3])
 		if absolute := slices.ContainsFunc(words[4:], func(word string) bool { return strings.EqualFold(word, "absttl") }); words[2] != "0" {
 			words = []string{name, key, f.expiry(key, words[2], false, !absolute), words[3], "absttl", "replace"}
-		}
-	case "bitop":
-		if commands := composeBitop(words); commands != nil {
-			f.warnOfUnsupported("BITOP " + strings.ToUpper(words[1]))
-			return commands
 		}
 	case "del":
 		f.expiries.forget(words[1:])
 	case "rename", "renamenx", "copy":
-		f.expiries.moved = append(f.expiries.moved, words[2])
+		f.expiries.copied(key, words[2])
 	case "sort":
 		for i := 2; i+1 < len(words); i++ {
 			if option := strings.ToLower(words[i]); option == "by" || option == "get" || option == "store" {
@@ -263,9 +236,6 @@ func (f *follower) adaptSet(words []string) []string {
 		switch option := strings.ToLower(rest[0]); {
 		case option == "nx", option == "xx", option == "get":
 		case len(rest) > 1 && slices.Contains([]string{"ifeq", "ifne", "ifdeq", "ifdne"}, option):
-			if option != "ifeq" {
-				f.warnOfUnsupported("SET with " + strings.ToUpper(option))
-			}
 			rest = rest[1:]
 		case len(rest) > 1 && slices.Contains([]string{"ex", "px", "exat", "pxat"}, option):
 			set = append(set, "pxat", f.expiry(words[1], rest[1], option[0] == 'e', len(option) == 2))
@@ -277,8 +247,13 @@ func (f *follower) adaptSet(words []string) []string {
 	return set
 }
 
-// expiry returns the time that is stored for the argument of a command. Redis 6 passes relative ones on.
+// expiry returns the time that is stored for the argument of a command.
 func (f *follower) expiry(key, word string, seconds, relative bool) string {
+	return f.storedExpiry(key, f.timeOf(word, seconds, relative))
+}
+
+// timeOf returns the argument of a command in milliseconds since 1970. Redis 6 passes relative times on.
+func (f *follower) timeOf(word string, seconds, relative bool) int64 {
 	at := min(numberOf(word), 1<<52)
 	if seconds {
 		at *= 1000
@@ -286,7 +261,7 @@ func (f *follower) expiry(key, word string, seconds, relative bool) string {
 	if relative {
 		at += f.arrived.UnixMilli()
 	}
-	return f.storedExpiry(key, at)
+	return at
 }
 
 // storedExpiry returns the word for an expiry of Redis. One that could be mistaken for a deferred one, in the 65th century, is postponed.
@@ -319,6 +294,11 @@ func (f *follower) load(p rdb.Piece) (commands [][]string, _ error) {
 	default:
 		commands, err = dump.Commands(key, p.Type, topology.Convert(p.Members, func(words []string) dump.Member { return words }))
 		commands = topology.Convert(commands, f.to.fit)
+		for _, words := range commands {
+			if words[0] == "hpexpireat" {
+				words[2] = f.fieldExpiry(key, numberOf(words[2]))
+			}
+		}
 	}
 	if err != nil {
 		return nil, permanent{fmt.Errorf("key %.100q: %w", p.Key, err)}

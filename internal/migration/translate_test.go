@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -35,26 +36,27 @@ func TestTranslate(t *testing.T) {
 			{AllDatabases, 0, "SET k ex NX px 1000 GET", fmt.Sprint("[set k ex pxat ", 946684801000+deferral, "]")},
 			{AllDatabases, 0, "EXPIRE k 3600 GT", "[pexpireat k 946688400000]"},
 			{AllDatabases, 0, "RESTORE k 3600000 payload", "[restore k 946688400000 payload absttl replace]"},
-			{AllDatabases, 0, "XADD s NOMKSTREAM MAXLEN = 5 LIMIT 9 1-1 limit 2", "[xadd s MAXLEN = 5 NOMKSTREAM 1-1 limit 2]"},
+			{AllDatabases, 0, "XADD s NOMKSTREAM MAXLEN = 5 LIMIT 9 1-1 limit 2", "[xadd s NOMKSTREAM MAXLEN = 5 1-1 limit 2]"},
 			{AllDatabases, 2, "SORT l BY w* GET # STORE d*", "[sort __db@2__:l BY __db@2__:w* GET # STORE __db@2__:d*]"},
 			{AllDatabases, 2, "MOVE k 0", "[rename __db@2__:k k]"},
 			{AllDatabases, 16, "SET k v", "it is in database 16"},
 			{AllDatabases, 0, "SET __db@1__:k v", "[set __db@0__:__db@1__:k v]"},
-			{AllDatabases, 0, "HPEXPIREAT h 1 FIELDS 1 f", "fields of the hash expire"},
-			{AllDatabases, 0, "HSETEX h FIELDS 1 px v PXAT 1", "fields of the hash expire"},
-			{AllDatabases, 1, "HSETEX h FNX KEEPTTL FIELDS 2 px 1 fields 2", "[[hset __db@1__:h px 1 fields 2]] <nil>"},
-			{AllDatabases, 0, "HSETEX h FIELDS 2 f v", "lacks the command HSETEX"},
-			{AllDatabases, 0, "HGETDEL h FIELDS 2 a b", "[[hdel h a b]] <nil>"},
-			{AllDatabases, 0, "HPERSIST h FIELDS 1 a", "[] <nil>"},
+			{AllDatabases, 0, "HPEXPIREAT h 946684801000 GT FIELDS 1 f", fmt.Sprint("[[hpexpireat h ", 946684801000+fieldDeferral, " fields 1 f]]")},
+			{AllDatabases, 0, "HEXPIRE h 3600 FIELDS 2 f gt NX", "[[hpexpireat h 946688400000 nx fields 2 f gt]]"},
+			{AllDatabases, 0, "HPEXPIREAT h 9223372036854775807 FIELDS 1 f", "[[hpexpireat h 70368744177663 fields 1 f]]"},
+			{AllDatabases, 0, "HSETEX h FIELDS 1 px v PXAT 1", fmt.Sprint("[[hsetex h pxat ", 1+fieldDeferral, " FIELDS 1 px v]]")},
+			{AllDatabases, 1, "HSETEX h FNX KEEPTTL FIELDS 2 px 1 fields 2", "[[hsetex __db@1__:h keepttl FIELDS 2 px 1 fields 2]] <nil>"},
+			{AllDatabases, 0, "HPERSIST h FIELDS 1 a", "[[hpersist h FIELDS 1 a]] <nil>"},
 			{AllDatabases, 1, "MSETEX 2 a 1 b 2 NX PXAT 946688400000", "[[set __db@1__:a 1 pxat 946688400000] [set __db@1__:b 2 pxat 946688400000]] <nil>"},
 			{AllDatabases, 0, "SET k v IFEQ px KEEPTTL", "[[set k v keepttl]] <nil>"},
 			{AllDatabases, 0, "SET k v IFNE keepttl", "[[set k v]] <nil>"},
 			{AllDatabases, 0, "SET k v FUTURE", "[[set k v future]] <nil>"},
-			{AllDatabases, 0, "XADD s KEEPREF MAXLEN 10 1-1 acked 1", "[[xadd s MAXLEN 10 1-1 acked 1]] <nil>"},
-			{AllDatabases, 0, "XADD s IDMPAUTO p 1-1 a 1", "(IDMP)"},
+			{AllDatabases, 0, "XADD s KEEPREF MAXLEN 10 1-1 acked 1", "[[xadd s KEEPREF MAXLEN 10 1-1 acked 1]] <nil>"},
+			{AllDatabases, 0, "XADD s IDMP limit limit MINID = 1 LIMIT 5 ACKED 1-1 a 1", "[[xadd s IDMP limit limit MINID = 1 ACKED 1-1 a 1]]"},
 			{AllDatabases, 0, "DEL __db@1__:k a", "[[del __db@0__:__db@1__:k a]] <nil>"},
 			{AllDatabases, 0, fmt.Sprint("PEXPIREAT k ", deferral+1), fmt.Sprint("[[pexpireat k ", lastExpiry, "]]")},
-			{AllDatabases, 0, "FUNCTION LOAD code", "Redis has functions"},
+			{AllDatabases, 0, "FUNCTION LOAD code", "[[function load replace code]]"},
+			{20, 1, "FUNCTION RESTORE payload APPEND", "[[function restore payload replace]]"},
 			{AllDatabases, 0, "EVAL script 0", "lua-replicate-commands"},
 			{20, 20, "COPY a b DB 20", "[copy a b replace]"},
 			{20, 20, "MOVE a 1", "[del a]"},
@@ -79,10 +81,11 @@ func FuzzCommands(f *testing.F) {
 		"HSETEX h PXAT 1 FIELDS 1 f v", "MSETEX 1 a b EX 1", "XTRIM s MAXLEN 1 ACKED", "BITOP ONE d a b", "HGETDEL h FIELDS 1 f"} {
 		f.Add(resp.Encode(strings.Fields(line)...))
 	}
+	asksCluster := func(word []byte) bool { return isWord(word, "gt", "lt", "delete") }
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		follower := translator(AllDatabases, 1)
 		if args, size, err := readCommand(bufio.NewReader(bytes.NewReader(stream))); err == nil {
-			if rewrite(strings.ToLower(string(args[0])), args).withGroups != nil { // that needs a cluster
+			if slices.ContainsFunc(args, asksCluster) {
 				return
 			}
 			_, _ = follower.translate(t.Context(), 0, args)

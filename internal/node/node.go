@@ -361,7 +361,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 		Hub: n.hub, Scripts: n.scripts, Cursors: &n.gateways.cursors, Lookups: &n.gateways.lookups, Crossings: &n.gateways.crossings,
 	})
 	n.sweeper = sweeper.New(sweeper.Config{
-		Self: n.id.Incarnation, Pacer: &n.pacer, Store: n.store, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
+		Self: n.id.Incarnation, Pacer: &n.pacer, Store: n.store, NewTimers: &n.store.NewTimers, Topology: n.fence.Topology, Coordinator: n.coordinator, NowMillis: n.clock.Now, Logger: cfg.Logger, Metrics: n.registry,
 	})
 	n.quota = quota.New(quota.Config{
 		Self: n.id.Incarnation, Pacer: &n.pacer, Cluster: n.id.ClusterID, Store: n.store, Topology: n.fence.Topology, Alive: n.peers.Alive, Conn: n.peers.Conn,

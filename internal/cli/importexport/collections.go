@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"iter"
+	"strings"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/bulk/rows"
@@ -49,8 +50,14 @@ func (w withMembers) add(rec client.Record) error {
 	case file == nil || file.table.Format != rows.JSONL:
 		return refusal{errors.New("it is a collection, which needs --format jsonl")}
 	}
+	if rec.ExpiresAt, err = key.OwnExpiry(rec.ExpiresAt); err != nil {
+		return readFailure{err}
+	}
+	begun := false
 	for row, err := range rowsOf(key, file.recordOf(rec)) {
-		if _, is := err.(dump.Refusal); is {
+		if why, is := err.(dump.Refusal); is && !begun && strings.HasPrefix(string(why), "WRONGTYPE") { // it has been overwritten just now
+			return w.add(rec)
+		} else if is {
 			return refusal{err}
 		} else if err != nil {
 			return readFailure{err}
@@ -58,6 +65,7 @@ func (w withMembers) add(rec client.Record) error {
 		if err := file.write(row); err != nil {
 			return err
 		}
+		begun = true
 	}
 	return nil
 }

@@ -87,7 +87,7 @@ func TestCompareOfFaithfulCopies(t *testing.T) {
 	f.Run(compare...).Want(t, 0, "equal: 6 keys")
 }
 
-func TestCompareOfWhatKvasirLacks(t *testing.T) {
+func TestCompareOfFieldsThatExpire(t *testing.T) {
 	r := startSource(t)
 	f, run := redisTarget(t)
 	r.do("eval", "for i = 1, 600 do redis.call('hset', 'large', i, i) end redis.call('hset', 'large', 'brief', 1)", 0)
@@ -95,11 +95,41 @@ func TestCompareOfWhatKvasirLacks(t *testing.T) {
 	r.do("hset lasting f 1")
 	run(r.url()).Want(t, 0)
 	url := withFieldExpiries(t, r)
-	f.Run("compare", url, "-n", "r").Want(t, 1, `"large"  fields of the hash expire`, `"small"  fields of the hash expire`, "2 different")
-	run(url, "--dry-run").Want(t, 1, "2 keys would be refused", `"small"`)
+	f.Run("compare", url, "-n", "r").Want(t, 1, `"large"  the fields of the hash differ, or their expiries`, `"small"  the fields`, "2 different")
+	run(url, "--dry-run").Want(t, 0)
+	run(url).Want(t, 0, "3 keys stored")
+	f.Run("compare", url, "-n", "r").Want(t, 0, "equal: 3 keys")
+	f.Run("export", r.url(), "-n", "r", "--replace").Want(t, 1, "needs Redis 7.4 or Valkey 9")
+}
 
-	r.do("function load", "#!lua name=lib\nredis.register_function('f', function() return 1 end)")
-	run(r.url()).Want(t, 1, "Redis has functions")
+func libraryOf(name, result string) string {
+	return fmt.Sprintf("#!lua name=%s\nredis.register_function('%[1]s', function() return '%s' end)", name, result)
+}
+
+func TestFunctionsAreCopiedInBothDirections(t *testing.T) {
+	r := startSource(t)
+	f, run := redisTarget(t)
+	compare := []string{"compare", r.url(), "-n", "r"}
+	r.do("function load", libraryOf("first", "1"))
+	r.do("function load", libraryOf("deleted", "1"))
+	f.Run(compare...).Want(t, 1, `"first"`, "a library of functions only in Redis")
+	run(r.url()).Want(t, 0, `loaded the functions of "#!lua name=first"`)
+	f.Run(compare...).Want(t, 0)
+
+	run(r.url(), "--follow").Want(t, 1, "or such functions")
+	r.do("function delete first")
+	follower := inStep(t, f, "import", r.url(), "--replace")
+	r.do("function load", libraryOf("second", "2"))
+	r.do("function delete deleted")
+	r.do("debug replicate FUNCTION DELETE deleted") // as another primary of a Cluster would
+	follower.stop().Want(t, 0, "safe to switch")
+	f.Run(compare...).Want(t, 0)
+
+	r.do("function load replace", libraryOf("second", "changed"))
+	r.do("function load", libraryOf("extra", "3"))
+	f.Run(compare...).Want(t, 1, "the code of the library of functions differs", "2 different")
+	f.Run("export", r.url(), "-n", "r", "--replace").Want(t, 0)
+	f.Run(compare...).Want(t, 0)
 }
 
 func TestAReplicaWithoutItsPrimaryIsNoSource(t *testing.T) {

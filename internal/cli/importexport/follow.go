@@ -130,7 +130,7 @@ func (m *move) end(r migration.Result, err error) error {
 	}
 	switch {
 	case errors.Is(err, migration.ErrNotEmpty):
-		return fmt.Errorf("%s has keys that are not from an earlier run of this command: to delete them, use --replace", m.to)
+		return fmt.Errorf("%s has keys that are not from an earlier run of this command, or such functions: to delete them, use --replace", m.to)
 	case errors.Is(err, migration.ErrStillWritten):
 		return fmt.Errorf("do not switch: %s is still being written; run the command again, and stop all writers before you stop it", m.from)
 	case errors.Is(err, migration.ErrUnfinished):

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"strings"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/clitest"
 )
 
 func TestFollowingNewerCommands(t *testing.T) {
@@ -18,7 +20,7 @@ func TestFollowingNewerCommands(t *testing.T) {
 	} {
 		r.do("debug replicate " + command)
 	}
-	follower.stop().Want(t, 0, "safe to switch", "an application sends MSETEX", "an application sends BITOP DIFF")
+	follower.stop().Want(t, 0, "safe to switch", "trimmed with ACKED")
 	want := map[string]string{
 		"h": "(hash of 1)", "k": "v", "m": "1", "s": "(stream of 1)", "x": "\x0f\x01", "y": "\x35", "z": "\x56",
 		"diff": "\x08\x01", "diff1": "\x70\x00", "andor": "\x07\x00", "one": "\x68\x01",
@@ -29,17 +31,38 @@ func TestFollowingNewerCommands(t *testing.T) {
 	f.Run("export", "-n", "r", "--format", "jsonl").Want(t, 0, "2.5", "2100-01-01T")
 }
 
+// A field stays until Redis deletes it, and has its real expiry after the end.
+func TestFollowingFieldsThatExpire(t *testing.T) {
+	r := startSource(t)
+	f, run := redisTarget(t)
+	follower := inStep(t, f, "import", r.url())
+	for _, command := range []string{
+		"HSETEX h PXAT 1000 FIELDS 4 prolonged 1 ended 2 kept 3 shorter 4", "HPEXPIREAT h 4102444800000 FIELDS 1 prolonged", "HPERSIST h FIELDS 1 kept",
+		"HPEXPIREAT h 4000000000000 GT FIELDS 3 prolonged kept shorter", "RENAME h renamed", "HSETEX all PXAT 4102444800000 FIELDS 1 f v",
+	} {
+		r.do("debug replicate " + command)
+	}
+	follower.stop().Want(t, 0, "safe to switch")
+	exported := f.Run("export", "-n", "r", "--format", "jsonl").Want(t, 0, `["prolonged","1","4102444800000"]`, `["kept","3"]`, `["shorter","4","4000000000000"]`).Stdout
+	if strings.Contains(exported, "ended") || strings.Contains(exported, "2100-01-01T") {
+		t.Errorf("a field has not ended, or a key has the expiry of its field: %s", exported)
+	}
+	f.Run("delete", "all", "-n", "r").Want(t, 0)
+	run(clitest.File(t, exported), "--format", "jsonl").Want(t, 0, "2 keys stored")
+	f.Run("get", "all", "-n", "r").Want(t, 0, "f\tv\t4102444800000")
+}
+
 func TestFollowingCountsWhatIsLeftOut(t *testing.T) {
 	r := startSource(t)
 	f, _ := redisTarget(t)
 	long := strings.Repeat("k", 5000)
 	r.do("set", long, "v")
-	r.do("function load", "#!lua name=lib\nredis.register_function('f', function() return 1 end)")
+	r.do("function load", libraryOf("long", strings.Repeat("x", 3<<20)))
 	r.do("xgroup create s g 0 mkstream")
 	follower := inStep(t, f, "import", r.url(), "--partial")
 	r.do("multi")
 	for _, command := range []string{
-		"VADD vectors VALUES 1 1 a", "RENAME vectors renamed", "GEOSEARCHSTORE d places BYPOLYGON 3 0 0 0 1 1 1", "INCR n",
+		"VADD vectors VALUES 1 1 a", "RENAME vectors renamed", "GEOSEARCHSTORE d places BYFUTURE 3 0 0 0 1 1 1", "INCR n",
 		"HSETEX h PXAT 4102444800000 FIELDS 1 f v", "XADD s IDMPAUTO producer 1-1 a 1", "XTRIM s MAXLEN 0 ACKED",
 	} {
 		r.do("debug replicate " + command)
@@ -51,7 +74,7 @@ func TestFollowingCountsWhatIsLeftOut(t *testing.T) {
 		return follower.hasEnded()
 	})
 	follower.wait().Want(t, 1, "still being written")
-	ran := inStep(t, f, "import", r.url(), "--partial").stop().Want(t, 0, "all or part of 1 key, 6 commands and 1 function library", "more than 4096 bytes")
+	ran := inStep(t, f, "import", r.url(), "--partial").stop().Want(t, 0, "all or part of 1 key, 3 commands and 1 function library", "more than 4096 bytes")
 	if strings.Contains(ran.Stdout, "safe") {
 		t.Errorf("it says %s", ran.Stdout)
 	}
@@ -65,7 +88,7 @@ func TestFollowingCountsWhatIsLeftOut(t *testing.T) {
 func TestFollowingAgainAfterAnOmission(t *testing.T) {
 	r := startSource(t)
 	f, _ := redisTarget(t)
-	const lacking = "debug replicate GEOSEARCHSTORE d places BYPOLYGON 3 0 0 0 1 1 1"
+	const lacking = "debug replicate GEOSEARCHSTORE d places BYFUTURE 3 0 0 0 1 1 1"
 	follower := inStep(t, f, "import", r.url())
 	r.do(lacking)
 	follower.wait().Want(t, 1, "cannot repeat the GEOSEARCHSTORE", "use --partial")

@@ -43,12 +43,15 @@ func TestFollowingEventsOfWhatKvasirLacks(t *testing.T) {
 	url := withFieldExpiries(t, r)
 	follower := inStep(t, f, "import", url)
 	r.do("hset h brief 1")
-	follower.wait().Want(t, 1, `key "h": fields of the hash expire`, "use --partial")
+	follower.stop().Want(t, 0, "safe to switch")
+	f.Run("get", "h", "-n", "r").Want(t, 0, "brief\t1\t4102444800000")
 
+	follower = inStep(t, f, "import", url, "--replace")
 	r.do("set " + strings.Repeat("k", 5000) + " v")
+	follower.wait().Want(t, 1, "more than 4096 bytes", "use --partial")
 	follower = inStep(t, f, "import", url, "--partial", "--replace")
 	r.do("hset later brief 1")
-	follower.stop().Want(t, 0, "all or part of 3 keys")
+	follower.stop().Want(t, 0, "all or part of 1 key")
 	if got := f.Values("r"); len(got) != 2 {
 		t.Errorf("the namespace has %q", got)
 	}

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/migration"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
+	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
 const keyColumnWords = "column of the key in tsv and csv: its number, from 1, or with --header its name"
@@ -186,7 +188,29 @@ func importFile(
 	if err != nil { // the input may still be read, so im.last must not be used
 		return fmt.Errorf("the import ended early; run it again: %w", err)
 	}
+	if err := in.loadLibraries(ctx, term, migration.Namespace{Client: c, Namespace: ns}); err != nil {
+		return fmt.Errorf("the functions were not imported; run the import again: %w", err)
+	}
 	return im.conclude(ctx, term, in)
+}
+
+// loadLibraries stores the functions of the input. A library that is refused is an omission.
+func (in *rowsInput) loadLibraries(ctx context.Context, term *terminal.Terminal, to migration.Namespace) error {
+	if len(in.libraries) > 0 && to.Namespace == nil {
+		return errors.New("the namespace does not exist")
+	}
+	for _, code := range in.libraries {
+		firstLine, _, _ := strings.Cut(code, "\n")
+		switch err := to.LoadLibrary(ctx, code); err.(type) {
+		case nil:
+			term.Sayf("loaded the functions of %.100q", firstLine)
+		case dump.Refusal:
+			in.omissions = append(in.omissions, fmt.Sprintf("the functions of %.100q are left out: %s", firstLine, err))
+		default:
+			return err
+		}
+	}
+	return nil
 }
 
 // conclude reports what an import that has read all its input has left out.

@@ -64,6 +64,10 @@ func (l *lane) offsetOf(ctx context.Context, it item, members []dump.Member) (in
 		if err != nil {
 			return 0, err
 		}
+		expires := func(m dump.Member) bool { return m.FieldExpiry() != 0 }
+		if it.Type == "hash" && (key.FieldsMayExpire || slices.ContainsFunc(members, expires)) { // some that were stored may have expired
+			have = max(have, it.Offset)
+		}
 	}
 	if it.Offset != 0 && it.Offset != have {
 		return 0, dump.Refusal(fmt.Sprintf("the row continues after member %d, but the key has %d"+remedy, it.Offset, have))
@@ -74,7 +78,7 @@ func (l *lane) offsetOf(ctx context.Context, it item, members []dump.Member) (in
 // storedBefore returns how many members a key has before the next ones. The groups of a stream follow its entries and its history, but
 // only the entries count for its length.
 func storedBefore(key dump.Key, next []dump.Member) (n int, _ error) {
-	if key.Type != "stream" || len(next) == 0 || len(next[0]) == 0 || !slices.Contains([]string{"group", "consumer", "pending"}, next[0][0]) {
+	if key.Type != "stream" || len(next) == 0 || len(next[0]) == 0 || !slices.Contains([]string{"group", "consumer", "pending", "released", "idmp"}, next[0][0]) {
 		return key.Len()
 	}
 	for members, err := range key.Pieces(false) {

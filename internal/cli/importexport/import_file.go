@@ -59,6 +59,8 @@ type rowsInput struct {
 	notes []string
 	// omissions say what the source has and the import leaves out.
 	omissions []string
+	// libraries has the code of the functions of a Redis or an RDB file, once all rows were read.
+	libraries []string
 	// keyGuessed is set for a table whose first column is the key only because nothing names another one.
 	keyGuessed bool
 	size       int64        // 0 if it is not known

@@ -34,8 +34,8 @@ type redisSource struct {
 	next   func() (rows.Row, error, bool)
 	line   int
 	keys   redisKeyspace
-	// lacksFieldExpiry is set once the present server has refused HPEXPIRETIME. expiring is set if the present key has fields that expire.
-	lacksFieldExpiry, expiring bool
+	// lacksFieldExpiry is set once the present server has refused HPEXPIRETIME.
+	lacksFieldExpiry bool
 	// expiryDenied is set once a server has not permitted HPEXPIRETIME.
 	expiryDenied bool
 }
@@ -70,9 +70,7 @@ func openRedis(ctx context.Context, r *migration.Redis) (*rowsInput, error) {
 	return in, nil
 }
 
-const hasFunctions = "Redis has functions (FUNCTION LOAD), which Kvasir lacks: use scripts instead"
-
-// noteOmissions says what the import will lack.
+// noteOmissions says what the import will lack, and reads the functions.
 func (s *redisSource) noteOmissions(ctx context.Context, in *rowsInput) error {
 	gaps, err := s.server.Gaps(ctx)
 	if err != nil {
@@ -81,8 +79,11 @@ func (s *redisSource) noteOmissions(ctx context.Context, in *rowsInput) error {
 	if gaps.Stale != nil {
 		in.omissions = append(in.omissions, gaps.Stale.Error())
 	}
-	if gaps.Libraries > 0 {
-		in.omissions = append(in.omissions, hasFunctions)
+	in.libraries, err = s.server.Libraries(ctx)
+	if refusal, refused := err.(dump.Refusal); refused {
+		in.omissions = append(in.omissions, string(refusal))
+	} else if err != nil {
+		return err
 	}
 	return s.noteOtherDatabases(ctx, in)
 }
@@ -201,46 +202,26 @@ func (s *redisSource) readKey(name string, replies []any, at time.Time, emit fun
 		}
 		return nil
 	}
-	s.expiring = false
+	key.FieldsMayExpire = !s.lacksFieldExpiry
 	for rec, err := range rowsOf(key, rec) {
 		if err != nil {
 			return err
 		}
 		emit(rows.Row{Record: rec})
 	}
-	if s.expiring {
-		return dump.Refusal("fields of the hash expire, which Kvasir does not support: they are stored without their expiry, so your application must delete them")
-	}
 	return nil
 }
 
 func (s *redisSource) do(words ...string) (any, error) {
 	reply, err := s.conn.Do(words[0], redis.Args{}.AddFlat(words[1:])...)
-	if page, _ := reply.([]any); words[0] == "hscan" && len(page) == 2 && !s.lacksFieldExpiry && !s.expiring {
-		pairs, _ := page[1].([]any)
-		err = s.noteFieldExpiry(words[1], pairs)
+	refusal, refused := err.(redis.Error)
+	if !refused {
+		return reply, err
 	}
-	if refusal, is := err.(redis.Error); is {
-		return nil, dump.Refusal(refusal)
+	denied := strings.HasPrefix(string(refusal), "NOPERM")
+	if words[0] == "hpexpiretime" && (denied || dump.LacksExpiries(dump.Refusal(refusal))) {
+		s.lacksFieldExpiry, s.expiryDenied = true, s.expiryDenied || denied
+		return nil, nil
 	}
-	return reply, err
-}
-
-// noteFieldExpiry asks whether some fields of a hash expire, as they can since Redis 7.4.
-func (s *redisSource) noteFieldExpiry(key string, pairs []any) error {
-	if len(pairs) == 0 {
-		return nil
-	}
-	args := redis.Args{key, "fields", len(pairs) / 2}
-	for pair := range slices.Chunk(pairs, 2) {
-		args = append(args, pair[0])
-	}
-	times, err := redis.Int64s(s.conn.Do("hpexpiretime", args...))
-	if refusal, is := err.(redis.Error); is && strings.HasPrefix(string(refusal), "ERR") {
-		s.lacksFieldExpiry, err = true, nil
-	} else if is && strings.HasPrefix(string(refusal), "NOPERM") {
-		s.lacksFieldExpiry, s.expiryDenied, err = true, true, nil
-	}
-	s.expiring = slices.ContainsFunc(times, func(at int64) bool { return at >= 0 })
-	return err
+	return nil, dump.Refusal(refusal)
 }

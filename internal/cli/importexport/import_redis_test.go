@@ -157,7 +157,8 @@ func TestImportFromOtherVersionsOfRedis(t *testing.T) {
 	f, run := redisTarget(t)
 	address := "valkeys://" + l.Addr().String()
 	run(address).Want(t, 1, "--redis-ca")
-	run(address, "--redis-ca", cert, "--redis-cert", cert, "--redis-key", key).Want(t, 1, `key "brief": fields of the hash expire`, "3 keys stored", "1 refused")
+	run(address, "--redis-ca", cert, "--redis-cert", cert, "--redis-key", key).Want(t, 0, "3 keys stored")
+	f.Run("get", "brief", "-n", "r").Want(t, 0, "f\t1\t4000000000000")
 	if got := f.Values("r")["s"]; got != "(stream of 10050)" {
 		t.Errorf("the stream is %s", got)
 	}

@@ -50,9 +50,7 @@ func (in *rowsInput) openSnapshot(body *bufio.Reader, regular *os.File, f *impor
 			yield(rows.Row{}, fmt.Errorf("%w; what was stored before may be damaged, too", err))
 			return
 		}
-		if notes.Functions > 0 {
-			in.omissions = append(in.omissions, "the snapshot has functions (FUNCTION LOAD), which Kvasir lacks: use scripts instead")
-		}
+		in.libraries = notes.Libraries
 		if notes.AOFBase {
 			in.omissions = append(in.omissions, "the file is only the base of an append-only file, and lacks the later writes, which are in the .incr.aof files beside it: "+
 				"have Redis load them all, and write a snapshot with SAVE")

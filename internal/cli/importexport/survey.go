@@ -36,9 +36,6 @@ func survey(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	if s.Gaps.Stale != nil {
 		s.Notes = append(s.Notes, s.Gaps.Stale.Error())
 	}
-	if s.Gaps.Libraries > 0 {
-		s.Notes = append(s.Notes, hasFunctions)
-	}
 	database0 := topology.RedisNamespace
 	if t != nil {
 		database0 = t.Database0()

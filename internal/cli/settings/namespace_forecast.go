@@ -142,7 +142,7 @@ func (f *forecast) scan(ctx context.Context) error {
 		key, size := r.Key, uint64(len(r.Key)+len(r.Value))
 		if !f.old.HasHeads() || !partition.IsPage(key) {
 			f.records++
-		} else if _, number := partition.SplitPageKey(key); number == partition.OwnerPage {
+		} else if _, number := partition.SplitPageKey(key); number == partition.OwnerPage || partition.IsTimer(key) {
 			key, owner = r.Value, r.Value
 		} else {
 			key = owner

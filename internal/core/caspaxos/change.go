@@ -251,7 +251,7 @@ func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 	if !s.meets(c) {
 		return ConditionFailed, 0
 	}
-	next := record.Record{Kind: record.Value}
+	next, lifespans := record.Record{Kind: record.Value}, s.found.Lifespans
 	switch c.Verb {
 	case Check:
 		return Applied, 0
@@ -259,12 +259,22 @@ func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 		next.Payload, next.ExpiresAt = c.Value, s.rec.ExpiresAt
 		if !s.live || !c.KeepExpiry {
 			next.ExpiresAt = c.Expiry.From(at)
+		} else if lifespans != nil {
+			next.ExpiresAt = lifespans.KeyExpiry(s.rec.Payload, s.rec.ExpiresAt)
+		}
+		if lifespans != nil {
+			next.Payload, next.ExpiresAt = lifespans.Limit(next.Payload, next.ExpiresAt)
 		}
 	case Delete:
 		next.Kind = record.Tombstone
 	case SetExpiry:
 		if !s.live {
 			return NoValue, 0
+		}
+		if lifespans != nil {
+			if value := lifespans.Retimed(s.rec.Payload); value != nil {
+				return s.apply(&Change{Verb: Put, Value: value, Expiry: c.Expiry, Reclaims: true}, version, at)
+			}
 		}
 		s.rec.ExpiresAt = c.Expiry.From(at)
 		s.live = s.rec.IsLive(at)

@@ -107,6 +107,8 @@ type Found struct {
 	NoRoom Verdict
 	// Opaque, unless it is nil, reports whether Add and Append have to refuse a value.
 	Opaque func(value []byte) bool
+	// Lifespans is nil if no value ends by itself.
+	Lifespans Lifespans
 	// Earlier, unless it is nil, is asked for a request that the ledger may have dropped. It returns a record whose ledger has the
 	// request, or else says up to when requests are forgotten.
 	Earlier func(*Change) record.Record

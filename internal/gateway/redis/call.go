@@ -45,6 +45,7 @@ func sessionCommands() map[string]func(*call) any {
 		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug, "sentinel": sentinel, "role": role,
 		"slowlog": slowlogCommand, "commandlog": commandlog, "latency": latency, "monitor": monitorCommand, "acl": acl,
 		"function|kill": killScripts,
+		"himport":       func(c *call) any { return c.imports.serve(c.args) },
 	}
 }
 

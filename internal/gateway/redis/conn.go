@@ -51,6 +51,7 @@ type conn struct {
 	// the namespace that they were in before.
 	selectFailed bool
 	writes       writes
+	imports      hashImports
 	// queue is set between MULTI and EXEC.
 	queue *queue
 	// watches has the keys as they were at WATCH.

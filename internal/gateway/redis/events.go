@@ -57,8 +57,10 @@ func eventsFor(name []byte, pattern bool, selected string) (named string, expire
 	if found := namedDatabase.FindSubmatch(name); found != nil {
 		named = string(found[1])
 	}
-	channel := []byte(byEvent + named + "__:expired")
-	return named, mayBegin(byKey) || bytes.Equal(name, channel) || pattern && glob.Matches(name, channel)
+	return named, mayBegin(byKey) || slices.ContainsFunc([]string{"expired", "hexpired"}, func(event string) bool {
+		channel := []byte(byEvent + named + "__:" + event)
+		return bytes.Equal(name, channel) || pattern && glob.Matches(name, channel)
+	})
 }
 
 // sourceOf returns the source for a channel or pattern, or else the reply. The caller must leave the source's feed.

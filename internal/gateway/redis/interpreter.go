@@ -149,7 +149,9 @@ func (i *Interpreter) Serve(ctx context.Context, req *kvv1.RedisRequest) (*kvv1.
 		if len(args) > 0 {
 			cmd = engine.Find(args)
 		}
-		if cmd == nil || !cmd.NamesKeys() || !cmd.Fits(args) || cmd.Has(engine.Writes) && !req.GetWrites() {
+		traits := cmd.TraitsOf(args)
+		isFunction := traits.Has(engine.Libraries) && !traits.Has(engine.Script)
+		if cmd == nil || !(cmd.NamesKeys() || isFunction) || !cmd.Fits(args) || traits.Has(engine.Writes) && !req.GetWrites() {
 			return nil, refusal("command %d is unknown, has the wrong number of words, names no keys, or writes without being allowed to", n+1)
 		}
 	}

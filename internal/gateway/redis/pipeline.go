@@ -43,6 +43,7 @@ func (c *conn) rule() partition.Rule {
 func (c *conn) runPipeline(commands [][][]byte, most int) (err error) {
 	for len(commands) > 0 && !c.done && err == nil {
 		c.locate()
+		c.imports.rewrite(commands[:min(len(commands), maxJoinedCommands)], c.queue)
 		n := 0
 		if w := c.windowOf(commands[:min(len(commands), most)]); w != nil {
 			n, err = w.commands, c.runWindow(w)

@@ -108,6 +108,7 @@ func reset(c *call) any {
 	c.replies, c.libraryVersion, c.capabilities = repliesOn, "", ""
 	c.resp3, c.name, c.library, c.chosen, c.database = false, "", "", "", 0
 	c.selectFailed = false
+	c.imports = hashImports{}
 	c.endTransaction()
 	c.forget()
 	return engine.Status("RESET")

@@ -63,7 +63,9 @@ func (m *pageMover) place(ctx context.Context, records []*copied) (placed []*cop
 		}
 		id, number := partition.SplitPageKey(r.Key)
 		p := placement{owner: []byte{}}
-		if m.target.Partition != partition.None {
+		if m.target.Partition != partition.None && partition.IsTimer(r.Key) {
+			p.owner = r.Value // a deletion names no owner, so the timer stays until the sweeper finds that its hash has another
+		} else if m.target.Partition != partition.None {
 			if p, err = m.lookUp(ctx, id); err == nil && p.owner == nil && !r.Deleted {
 				p, err = m.askSource(ctx, id, r.Key)
 			}

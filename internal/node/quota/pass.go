@@ -187,6 +187,9 @@ func (p *pass) read(ctx context.Context, place storage.Place) error {
 
 // writtenOfPage returns when the collection of a page was written. Its first page names its key.
 func (p *pass) writtenOfPage(place storage.Place, key []byte, rec *record.Record) hlc.Timestamp {
+	if partition.IsTimer(key) {
+		return max(p.stored(place, rec.Payload).Written().Time, 1)
+	}
 	id, number := partition.SplitPageKey(key)
 	if bytes.Equal(id, p.id) {
 		return p.ownerWritten

@@ -247,6 +247,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		}
 		s.Trees.touch(w.Place(), w.Key)
 		s.noteHead(w)
+		s.NewTimers.note(w)
 		if err == nil {
 			s.Pending.noteUnlocked(c.keys[i].bytes, w)
 		}

@@ -80,6 +80,8 @@ type engine struct {
 	// scanned counts the records that scans have visited.
 	scanned    atomic.Uint64
 	tombstones rangeTombstones
+	// NewTimers is for the sweeper.
+	NewTimers NewTimers
 }
 
 // chanMutex is a mutex that may be held while the disk works. A wait for it can be part of a select, and does not stop the

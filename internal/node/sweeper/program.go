@@ -11,10 +11,11 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/varint"
 	"github.com/kvasirdb/kvasir/internal/node/coordinator"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
+	"github.com/kvasirdb/kvasir/internal/redis/database"
 )
 
-// A program is programMark, and then keys of pages and segments, each after its length. Its reply is the mark, and the number of pages that it
-// has deleted as a uvarint. Nodes of format 4 send the pages of one value after olderMark, and would not check each of several values.
+// A program is programMark, and then keys of pages and segments, each after its length. Its reply is the mark, and as uvarints the number of pages that it
+// has deleted and of expired fields that it has left. Nodes of format 4 send the pages of one value after olderMark, and would not check each of several values.
 const programMark, olderMark = 0x7d, 0x7f
 
 // Owns reports whether a program is for Interpret.
@@ -26,28 +27,31 @@ func Owns(program []byte) bool {
 const maxReclaimSteps = 4096
 
 // Interpret runs a program of a sweeper within a round. It deletes segments, and the pages of values that are not live. It reclaims the
-// trash pages of live values.
+// trash pages of live values, and removes the expired fields that timers stand for.
 func Interpret(program []byte, tx *coordinator.Tx) (_ caspaxos.Verdict, reply []byte) {
 	s := &sweep{tx: tx}
 	if s.run(program[1:]) != nil {
 		return caspaxos.Declined, nil
 	}
-	return caspaxos.Applied, binary.AppendUvarint([]byte{programMark}, uint64(s.deleted))
+	return caspaxos.Applied, binary.AppendUvarint(binary.AppendUvarint([]byte{programMark}, uint64(s.deleted)), uint64(s.left))
 }
 
 // sweep is a program that runs.
 type sweep struct {
-	tx      *coordinator.Tx
-	budget  collection.Budget
-	deleted int
+	tx     *coordinator.Tx
+	budget collection.Budget
+	// deleted counts pages, and left the expired fields that are still stored.
+	deleted, left int
 }
 
 func (s *sweep) run(keys []byte) (err error) {
 	defer collection.Catch(&err)
-	var pages [][]byte
+	var pages, timers [][]byte
 	for in := (varint.Reader{Rest: keys}); len(in.Rest) > 0; {
 		if key := in.Bytes(); !partition.IsPage(key) {
 			check(s.tx.DeleteSegment(key))
+		} else if partition.IsTimer(key) {
+			timers = append(timers, key)
 		} else if len(pages) > 0 && !bytes.Equal(idOf(key), idOf(pages[0])) {
 			s.sweepValue(pages)
 			pages = [][]byte{key}
@@ -58,7 +62,55 @@ func (s *sweep) run(keys []byte) (err error) {
 	if len(pages) > 0 {
 		s.sweepValue(pages)
 	}
+	for _, timer := range timers {
+		if err := s.fire(timer, max(maxRemovedFields/len(timers), 1)); err == collection.ErrDamaged { // that must not hold up the others
+			s.SetPage(timer, nil)
+		} else {
+			check(err)
+		}
+	}
 	return nil
+}
+
+// maxRemovedFields is how many expired fields a program removes one by one. Its hashes share that number, so a large one delays no other.
+const maxRemovedFields = 512
+
+// fire removes up to so many expired fields from the hash of a timer. It deletes the timer, unless that is still the one of the hash.
+func (s *sweep) fire(timer []byte, fields int) (err error) {
+	defer collection.Catch(&err)
+	key := s.Page(timer)
+	if key == nil {
+		return nil
+	}
+	if !s.tx.InPartition(key) { // a raw request has written the timer
+		return collection.ErrDamaged
+	}
+	value := s.Page(key)
+	if !isTimerOf(s.tx.Rule(), timer, owner{key, value}) {
+		s.SetPage(timer, nil)
+		return nil
+	}
+	hash := s.space().Open(key, value)
+	removed, left := hash.RemoveExpired(fields)
+	if removed == 0 { // the time of the round is behind the sweeper's
+		s.left++
+		return nil
+	}
+	hash.Event = "hexpired"
+	check(s.tx.Put(key, hash.Save(), record.KeepsExpiry, 0, true))
+	s.left += left
+	return nil
+}
+
+func (s *sweep) space() *collection.Space {
+	return &collection.Space{Store: s, Rule: s.tx.Rule(), Database: database.Verbatim, Budget: &s.budget}
+}
+
+// NowMillis implements collection.Clock.
+func (s *sweep) NowMillis() int64 {
+	now, err := s.tx.Now()
+	check(err)
+	return now
 }
 
 func idOf(page []byte) []byte {
@@ -87,8 +139,7 @@ func (s *sweep) sweepValue(pages [][]byte) {
 
 func (s *sweep) reclaim(owner, value []byte, pages [][]byte) (err error) {
 	defer collection.Catch(&err)
-	space := &collection.Space{Store: s, Rule: s.tx.Rule(), Budget: &s.budget}
-	c, deleted := space.Open(owner, value), 0
+	c, deleted := s.space().Open(owner, value), 0
 	for _, key := range pages {
 		if _, number := partition.SplitPageKey(key); number >= collection.FirstTrashPage && s.budget.Steps+deleted < maxReclaimSteps {
 			deleted += c.Reclaim(number)

@@ -1,6 +1,6 @@
 // Package sweeper deletes what large values and programs leave behind: the pages of compound values that were deleted, replaced or have
 // expired, the trash pages of live ones, and the redo logs of programs that have not committed. So no request has to know of pages,
-// whichever door it comes through. It finds suspects in this node's replica, and decides within a round of their partition.
+// whichever door it comes through. It also removes the expired fields of hashes. It finds suspects in this node's replica, and decides within a round of their partition.
 package sweeper
 
 import (
@@ -9,6 +9,7 @@ import (
 	"context"
 	"encoding/binary"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -52,6 +53,8 @@ type Config struct {
 	Metrics     prometheus.Registerer
 	// Pacer is that of the node. Default: one that sees no clients.
 	Pacer *pace.Pacer
+	// NewTimers are those of the store. Default: none are ever new.
+	NewTimers *storage.NewTimers
 }
 
 // Sweeper sweeps the partitions whose rounds this node runs.
@@ -60,12 +63,15 @@ type Sweeper struct {
 	swept prometheus.Counter
 	// deleted is set if the pass has deleted pages.
 	deleted atomic.Bool
+	// audited is when a pass has last checked all timers.
+	audited time.Time
 }
 
 // New returns a sweeper. Run does the work.
 func New(cfg Config) *Sweeper {
 	cfg.Pacer = cmp.Or(cfg.Pacer, new(pace.Pacer))
-	s := &Sweeper{cfg: cfg, swept: prometheus.NewCounter(prometheus.CounterOpts{
+	cfg.NewTimers = cmp.Or(cfg.NewTimers, new(storage.NewTimers))
+	s := &Sweeper{cfg: cfg, audited: time.Now(), swept: prometheus.NewCounter(prometheus.CounterOpts{
 		Namespace: "kvasir", Subsystem: "partition", Name: "swept_pages_total", Help: "Pages of deleted collections that were removed in the background.",
 	})}
 	cfg.Metrics.MustRegister(s.swept)
@@ -74,6 +80,9 @@ func New(cfg Config) *Sweeper {
 
 // Run sweeps until ctx ends.
 func (s *Sweeper) Run(ctx context.Context) {
+	var timers sync.WaitGroup
+	defer timers.Wait()
+	timers.Go(func() { s.runTimers(ctx) })
 	for failing, pause := false, interval; chans.Await(ctx, time.After(pause)); {
 		err := s.pass(ctx)
 		if err != nil && !failing && ctx.Err() == nil {
@@ -86,22 +95,37 @@ func (s *Sweeper) Run(ctx context.Context) {
 	}
 }
 
-func (s *Sweeper) pass(ctx context.Context) error {
-	t := s.cfg.Topology()
+// places returns those of this node that can have collections.
+func (s *Sweeper) places(t *topology.Topology) ([]storage.Place, error) {
 	if !t.HasPartitions() {
-		return nil
+		return nil, nil
 	}
-	places, err := s.cfg.Store.HeldBy(func(id uint32) bool {
+	return s.cfg.Store.HeldBy(func(id uint32) bool {
 		ns := t.NamespaceByID(id)
 		return ns != nil && ns.HasHeads()
 	})
+}
+
+// maySweep reports whether rows of a namespace may be deleted. A restore may store pages before their owners.
+func maySweep(ns *topology.Namespace) bool {
+	return (ns.Writable() || mutant.On("copy-swept")) && !backup.Unfinished(ns.Name)
+}
+
+func (s *Sweeper) pass(ctx context.Context) error {
+	t := s.cfg.Topology()
+	audits := time.Since(s.audited) > auditInterval
+	if audits {
+		defer func() { s.audited = time.Now() }()
+	}
+	places, err := s.places(t)
 	for _, p := range places {
 		ns := t.NamespaceByID(p.Namespace)
 		if !t.Holds(s.cfg.Self, p.Vnode, ns) {
 			continue
 		}
-		if err = cmp.Or(s.resumeLocks(ctx, ns, p), err); (ns.Writable() || mutant.On("copy-swept")) && !backup.Unfinished(ns.Name) { // a restore may store pages before their owners
-			err = cmp.Or(s.SweepPages(ctx, ns, p), s.sweepSegments(ctx, ns, p), err)
+		err = cmp.Or(s.resumeLocks(ctx, ns, p), err)
+		if maySweep(ns) {
+			err = cmp.Or(s.sweepPages(ctx, ns, p, audits), s.sweepSegments(ctx, ns, p), err)
 		}
 	}
 	return err
@@ -129,6 +153,8 @@ type batch struct {
 	programs map[string][]byte
 	// suspects, live and dead count the rows that were visited. bytes is the size of the suspects.
 	suspects, live, dead, bytes int
+	// unfinished is set if a program has left expired fields.
+	unfinished atomic.Bool
 }
 
 func (b *batch) add(rule partition.Rule, key, encoded []byte) {
@@ -153,12 +179,17 @@ func (b *batch) inVain() float64 {
 }
 
 // SweepPages deletes the pages of a place that are garbage, in the partitions whose rounds this node runs.
-func (s *Sweeper) SweepPages(ctx context.Context, ns *topology.Namespace, p storage.Place) (err error) {
+func (s *Sweeper) SweepPages(ctx context.Context, ns *topology.Namespace, p storage.Place) error {
+	return s.sweepPages(ctx, ns, p, true)
+}
+
+// sweepPages is SweepPages, which passes over the timers unless it audits them.
+func (s *Sweeper) sweepPages(ctx context.Context, ns *topology.Namespace, p storage.Place, audits bool) (err error) {
 	for start := partition.PagePrefix(nil); start != nil && err == nil && ctx.Err() == nil; {
 		var b batch
 		began := time.Now()
 		for start != nil && err == nil && !b.full() {
-			start, err = s.search(ns, p, start, &b)
+			start, err = s.search(ns, p, start, audits, &b)
 		}
 		// The more garbage a search finds, the less the sweeper rests, so it keeps up with any load.
 		wasted := time.Duration(b.inVain() * float64(time.Since(began)))
@@ -170,7 +201,7 @@ func (s *Sweeper) SweepPages(ctx context.Context, ns *topology.Namespace, p stor
 }
 
 // search adds the suspects from a key on, up to the first value that is live. It returns the key to continue from, or nil at the end.
-func (s *Sweeper) search(ns *topology.Namespace, p storage.Place, start []byte, b *batch) (next []byte, _ error) {
+func (s *Sweeper) search(ns *topology.Namespace, p storage.Place, start []byte, audits bool, b *batch) (next []byte, _ error) {
 	first := true
 	err := s.cfg.Store.ScanRange(storage.Range{Place: p, Start: start, End: ns.Partition.RawEnd(nil), Unsynced: true}, func(key, encoded []byte) bool {
 		if !partition.IsPage(key) || first && !s.cfg.Coordinator.Proposes(ns, key) {
@@ -180,8 +211,12 @@ func (s *Sweeper) search(ns *topology.Namespace, p storage.Place, start []byte, 
 		switch first = false; {
 		case b.full():
 			next = bytes.Clone(key)
+		case partition.IsTimer(key) && !audits:
+			next = partition.TimersEnd()
 		case !record.Lasts(encoded):
 			b.dead++
+		case partition.IsTimer(key) && isTimerOf(ns.Partition, key, s.ownerOf(p, encoded)):
+			b.live++
 		case number == partition.OwnerPage && s.owns(p, encoded, id):
 			b.live, next = b.live+1, binary.BigEndian.AppendUint64(partition.PagePrefix(id), collection.FirstTrashPage)
 		default:
@@ -192,12 +227,22 @@ func (s *Sweeper) search(ns *topology.Namespace, p storage.Place, start []byte, 
 	return next, err
 }
 
+// owner is a stored key with its value, which is nil if the key has none.
+type owner struct{ key, value []byte }
+
+// ownerOf returns the key in an encoded owner page or timer, as this replica has it.
+func (s *Sweeper) ownerOf(p storage.Place, encodedPage []byte) owner {
+	page, _ := record.Decode(encodedPage)
+	encoded, _ := s.cfg.Store.Get(p.Namespace, p.Vnode, page.Payload) // if it cannot be read, the round decides
+	if rec, _ := record.Decode(encoded); rec.IsLive(s.cfg.NowMillis()) {
+		return owner{page.Payload, rec.Payload}
+	}
+	return owner{key: page.Payload}
+}
+
 // owns reports whether the key in an encoded owner page has the value with an ID at this replica.
 func (s *Sweeper) owns(p storage.Place, ownerPage, id []byte) bool {
-	owner, _ := record.Decode(ownerPage)
-	encoded, _ := s.cfg.Store.Get(p.Namespace, p.Vnode, owner.Payload) // if it cannot be read, the round decides
-	rec, _ := record.Decode(encoded)
-	return rec.IsLive(s.cfg.NowMillis()) && bytes.Equal(partition.CompoundOf(rec.Payload).ID, id) && !mutant.On("live-pages-swept")
+	return bytes.Equal(partition.CompoundOf(s.ownerOf(p, ownerPage).value).ID, id) && !mutant.On("live-pages-swept")
 }
 
 // sweepSegments deletes redo logs. Its programs run only while their partitions are not locked, and then no log can be of use.
@@ -224,9 +269,13 @@ func (s *Sweeper) run(ctx context.Context, ns *topology.Namespace, b *batch) err
 	for name, program := range b.programs {
 		programs.Go(func() error {
 			reply, _, err := s.cfg.Coordinator.Run(ctx, ns, [][]byte{[]byte(name)}, program, 0, false)
-			if deleted, _ := binary.Uvarint(reply[min(len(reply), 1):]); deleted > 0 {
+			in := varint.Reader{Rest: reply[min(len(reply), 1):]}
+			if deleted := in.Number(); deleted > 0 {
 				s.swept.Add(float64(deleted))
 				s.deleted.Store(true)
+			}
+			if left := in.Number(); left > 0 {
+				b.unfinished.Store(true)
 			}
 			return err
 		})

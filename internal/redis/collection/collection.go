@@ -86,7 +86,7 @@ type Space struct {
 // Collection is a collection of any type. Changes stay in memory until Save, or until they are many.
 type Collection struct {
 	Type Type
-	// Event names the last change, as a keyspace event of Redis.
+	// Event names the last change, as a keyspace event of Redis. Spaces separate several events.
 	Event string
 
 	space *Space
@@ -97,6 +97,11 @@ type Collection struct {
 	pages   pages
 	// namesDropped is set if Reclaim has changed a tree.
 	namesDropped bool
+	// expiriesChanged is set if the tree byExpiry has changed since the hash was opened or saved.
+	expiriesChanged bool
+	// endsAt is when the stored hash ends, or 0. timer is the key of its timer, or nil.
+	endsAt int64
+	timer  []byte
 }
 
 // New returns an empty collection for a key.
@@ -117,20 +122,35 @@ func (c *Collection) clear() {
 // The body of the compound value consists of uvarints, and of bytes after their length:
 //
 //	type, event, last page number, five numbers, and for each of three trees its length and its root
+//
+// In a hash whose fields expire, a partition.Lifespan precedes them.
 
 // Describe returns the type and the event of a value of a namespace with heads. The event of a string is empty.
 func Describe(value []byte) (_ Type, event string) {
-	in := varint.Reader{Rest: partition.CompoundOf(value).Body}
-	return Type(min(in.Number(), uint64(TypeStream))), string(in.Bytes())
+	lifespan, body, _ := partition.CutLifespan(partition.CompoundOf(value).Body)
+	in := varint.Reader{Rest: body}
+	t := Type(min(in.Number(), uint64(TypeStream)))
+	switch {
+	case !lifespan.Retimed:
+		return t, string(in.Bytes())
+	case lifespan.KeyExpiresAt == 0:
+		return t, "persist"
+	}
+	return t, "expire"
 }
 
 // WithEvent returns a value with another event.
 // REQUIRES: it is compound.
 func WithEvent(value []byte, event string) []byte {
 	c := partition.CompoundOf(value)
-	in := varint.Reader{Rest: c.Body}
+	lifespan, body, hasLifespan := partition.CutLifespan(c.Body)
+	in := varint.Reader{Rest: body}
 	t, _ := in.Number(), in.Bytes()
-	c.Body = append(varint.AppendBytes([]byte{byte(t)}, []byte(event)), in.Rest...)
+	c.Body = nil
+	if hasLifespan {
+		c.Body = partition.Lifespan{EndsAt: lifespan.EndsAt}.Append(nil)
+	}
+	c.Body = append(varint.AppendBytes(append(c.Body, byte(t)), []byte(event)), in.Rest...)
 	return c.Encode()
 }
 
@@ -140,7 +160,8 @@ const maxLen = 1 << 40
 // Open returns the collection that is the value of a key.
 func (s *Space) Open(key, value []byte) *Collection {
 	compound := partition.CompoundOf(value)
-	in := varint.Reader{Rest: compound.Body}
+	lifespan, body, _ := partition.CutLifespan(compound.Body)
+	in := varint.Reader{Rest: body}
 	c := s.New(key, Type(in.Number()))
 	c.Event, c.pages.id, c.pages.last = string(in.Bytes()), compound.ID, in.Number()
 	c.pages.lastStored = c.pages.last
@@ -153,20 +174,31 @@ func (s *Space) Open(key, value []byte) *Collection {
 	if in.Bad || c.Type == TypeString || c.Type > TypeStream || c.Paged() != (compound.ID != nil) {
 		Fail(ErrDamaged)
 	}
+	if lifespan.Limited {
+		c.endsAt = lifespan.EndsAt
+	}
+	c.timer = c.wantedTimer()
 	return c
 }
 
 // Save writes the pages that have changed, and returns the value of the key. That is nil if the collection has ceased to exist.
 func (c *Collection) Save() []byte {
-	if c.pages.save(); c.Len() == 0 && c.Type != TypeStream {
+	length := c.Len()
+	c.saveExpiries(length > 0)
+	c.pages.save()
+	if length == 0 && c.Type != TypeStream {
 		return nil
 	}
 	label := append(append(append(make([]byte, 0, 32), '('), c.Type.String()...), " of "...)
-	b := binary.AppendUvarint(varint.AppendBytes(append(make([]byte, 0, 96), byte(c.Type)), []byte(c.Event)), c.pages.last)
+	b := make([]byte, 0, 96)
+	if c.HasExpiries() {
+		b = c.lifespan().Append(b)
+	}
+	b = binary.AppendUvarint(varint.AppendBytes(append(b, byte(c.Type)), []byte(c.Event)), c.pages.last)
 	for _, n := range c.numbers {
 		b = binary.AppendUvarint(b, n)
 	}
-	b = partition.Compound{Label: append(strconv.AppendInt(label, int64(c.Len()), 10), ')'), ID: c.pages.id, Body: b}.Encode()
+	b = partition.Compound{Label: append(strconv.AppendInt(label, int64(length), 10), ')'), ID: c.pages.id, Body: b}.Encode()
 	b = slices.Grow(b, len(c.trees[0].Root)+len(c.trees[1].Root)+len(c.trees[2].Root)+32)
 	for _, t := range c.trees {
 		b = varint.AppendBytes(binary.AppendUvarint(b, uint64(t.Len)), t.Root)
@@ -186,6 +218,9 @@ func (c *Collection) Len() int {
 	}
 	if c.Type == TypeSortedSet {
 		return c.trees[byScore].Len
+	}
+	if c.HasExpiries() {
+		return c.trees[byName].Len + c.volatileLen()
 	}
 	return c.trees[0].Len
 }
@@ -209,11 +244,12 @@ func (c *Collection) entries(tree, from, to int, reverse bool) iter.Seq2[[]byte,
 // Copy returns a copy for another key, which may be in another database, in O(n).
 func (c *Collection) Copy(to *Space, key []byte) *Collection {
 	out := to.New(key, c.Type)
-	out.numbers = c.numbers
+	out.numbers, out.expiriesChanged = c.numbers, c.HasExpiries()
 	for i := range c.trees {
 		out.trees[i].Load(func(yield func(key, value []byte) bool) {
 			for key, value := range c.trees[i].Range(0, c.trees[i].Len, false) {
-				if !(i == byName && Table{c}.isStale(key, value)) && !yield(key, value) {
+				gone := (i == byName && Table{c}.isStale(key, value)) || c.isExpiredEntry(i, key, value)
+				if !gone && !yield(key, value) {
 					return
 				}
 			}

@@ -19,6 +19,8 @@ import (
 //
 //	byName   hash(4) name → for a hash: sequence number, value; for a sorted set: score(8)
 //	byScore  score(8) name; only for a sorted set
+//
+// The fields of a hash that expire are elsewhere: see fields.go.
 type Table struct{ *Collection }
 
 const (
@@ -35,6 +37,8 @@ type Member struct {
 	Name []byte
 	// Value is that of a field of a hash.
 	Value []byte
+	// ExpiresAt is when a field expires, in milliseconds since 1970 by the time of the cluster, or 0 for never.
+	ExpiresAt int64
 	// Score is 1 outside sorted sets.
 	Score    float64
 	sequence uint64
@@ -94,12 +98,20 @@ func (t Table) decodeComplete(key, value []byte) Member {
 
 // Get returns the member with a name.
 func (t Table) Get(name []byte) (_ Member, found bool) {
+	m, found := t.stored(nameKey(name))
+	if m.ExpiresAt != 0 && t.hasExpired(m.ExpiresAt) {
+		return Member{}, false
+	}
+	return m, found
+}
+
+// stored is Get for a key of byName, but it also returns a field that has expired.
+func (t Table) stored(key []byte) (_ Member, found bool) {
 	t.space.Step(1)
-	key := nameKey(name)
 	if value, found := t.trees[byName].Get(key); found && !t.isStale(key, value) {
 		return t.decode(key, value), true
 	}
-	return Member{}, false
+	return t.getVolatile(key)
 }
 
 // Has reports whether there is a member with a name.
@@ -110,22 +122,18 @@ func (t Table) Has(name []byte) bool {
 
 // Put adds or replaces a member, and reports whether it is new.
 func (t Table) Put(m Member) (added bool) {
+	if t.Type == TypeHash {
+		return t.putField(m)
+	}
 	old, found := t.Get(m.Name)
 	var value []byte
-	switch t.Type {
-	case TypeSortedSet:
+	if t.Type == TypeSortedSet {
 		if found && !mutant.On("old-score-stays") {
 			t.trees[byScore].Delete(scoreKey(old.Score, m.Name))
 		}
 		key := scoreKey(m.Score, m.Name)
 		t.trees[byScore].Put(key, nil)
 		value = key[:scoreBytes]
-	case TypeHash:
-		if !found {
-			t.numbers[lastSequence]++
-			old.sequence = t.numbers[lastSequence]
-		}
-		value = append(binary.AppendUvarint(nil, old.sequence), m.Value...)
 	}
 	t.trees[byName].Put(nameKey(m.Name), value)
 	return !found
@@ -164,7 +172,10 @@ func (t Table) Load(members []Member) {
 }
 
 // Clear removes all members.
-func (t Table) Clear() { t.clear() }
+func (t Table) Clear() {
+	t.expiriesChanged = t.expiriesChanged || t.HasExpiries()
+	t.clear()
+}
 
 // Delete removes the member with a name, and reports whether there was one.
 func (t Table) Delete(name []byte) bool {
@@ -173,11 +184,20 @@ func (t Table) Delete(name []byte) bool {
 			return false
 		}
 	}
-	return t.trees[byName].Delete(nameKey(name))
+	key := nameKey(name)
+	if m, stored := t.getVolatile(key); stored && !t.hasExpired(m.ExpiresAt) {
+		t.deleteVolatile(m)
+		return true
+	}
+	return t.trees[byName].Delete(key)
 }
 
 // At returns one member for each index below Len.
 func (t Table) At(index int) Member {
+	if lasting := t.trees[byName].Len; t.HasExpiries() && index >= lasting {
+		entry, _ := t.trees[byExpiry].At(t.trees[byExpiry].Len - 1 - (index - lasting))
+		return t.indexed(entry)
+	}
 	key, value := t.trees[t.complete()].At(index)
 	t.space.Hold(len(key) + len(value))
 	return t.decodeComplete(key, value)
@@ -186,10 +206,13 @@ func (t Table) At(index int) Member {
 // All yields all members, in no useful order.
 func (t Table) All() iter.Seq[Member] {
 	return func(yield func(Member) bool) {
-		for key, value := range t.entries(t.complete(), 0, t.Len(), false) {
+		for key, value := range t.entries(t.complete(), 0, t.trees[t.complete()].Len, false) {
 			if !yield(t.decodeComplete(key, value)) {
 				return
 			}
+		}
+		if t.HasExpiries() {
+			t.allVolatile()(yield)
 		}
 	}
 }
@@ -199,14 +222,37 @@ const scanBytes = 1 << 20
 
 // Scan returns about count members from a cursor on, and the next cursor. The first one is 0, and so is the one after the last member.
 func (t Table) Scan(cursor uint32, count int) (members []Member, next uint32) {
-	size := 0
-	for key, value := range t.entries(byName, t.trees[byName].Rank(binary.BigEndian.AppendUint32(nil, cursor)), t.trees[byName].Len, false) {
-		m := t.decode(key, value)
-		if next = binary.BigEndian.Uint32(key); next != cursor && (len(members) >= count || size >= scanBytes) {
+	members, next = t.scanTree(byName, cursor, count)
+	if !t.HasExpiries() {
+		return members, next
+	}
+	// A field changes trees with its expiry, so the cursor has to pass over both together.
+	others, otherNext := t.scanTree(volatile, cursor, count)
+	if next == 0 || (otherNext != 0 && otherNext < next) {
+		next = otherNext
+	}
+	return slices.DeleteFunc(append(members, others...), func(m Member) bool { return next != 0 && hashOf(m.Name) >= next }), next
+}
+
+// maxPassed is how many expired fields a scan passes over, besides its count.
+const maxPassed = 1000
+
+func (t Table) scanTree(tree int, cursor uint32, count int) (members []Member, next uint32) {
+	size, passed := 0, 0
+	for key, value := range t.entries(tree, t.trees[tree].Rank(binary.BigEndian.AppendUint32(nil, cursor)), t.trees[tree].Len, false) {
+		hash, _ := cut(key, hashBytes)
+		next = binary.BigEndian.Uint32(hash)
+		if next != cursor && (len(members) >= count || size >= scanBytes || passed-maxPassed >= count) {
 			return members, next
 		}
-		if cursor, size = next, size+len(key)+len(value); !t.isStale(key, value) {
-			members = append(members, m)
+		cursor, size = next, size+len(key)+len(value)
+		switch {
+		case t.isExpiredEntry(tree, key, value):
+			passed++
+		case tree == volatile:
+			members = append(members, t.decodeVolatile(key, value))
+		case !t.isStale(key, value):
+			members = append(members, t.decode(key, value))
 		}
 	}
 	return members, 0

@@ -106,7 +106,7 @@ func (c *call) row(stored []byte) Row {
 	c.budget.Step(1)
 	row, err := c.rows.Get(stored)
 	check(err)
-	return row
+	return c.withKeyExpiry(row)
 }
 
 func (c *call) lookedUp(found bool) {

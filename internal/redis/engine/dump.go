@@ -19,7 +19,7 @@ func dump(c *call) any {
 	}
 	p := rdb.Piece{Type: c.typeOf(value).String(), Value: value}
 	if c.isCollection(value) {
-		p.Members = membersOf(c.space.Open(key, value))
+		p.Members = c.membersOf(c.space.Open(key, value))
 	}
 	return rdb.Dump(p, c.now())
 }
@@ -32,14 +32,14 @@ func texts(words ...[]byte) (out []string) {
 }
 
 // membersOf returns the members as package rdb has them.
-func membersOf(col *collection.Collection) (members [][]string) {
+func (c *call) membersOf(col *collection.Collection) (members [][]string) {
 	switch col.Type {
 	case collection.TypeList:
 		for element := range (collection.List{Collection: col}).Range(0, col.Len(), false) {
 			members = append(members, texts(element))
 		}
 	case collection.TypeStream:
-		return membersOfStream(collection.Stream{Collection: col})
+		return c.membersOfStream(collection.Stream{Collection: col})
 	default:
 		all := slices.Collect(collection.Table{Collection: col}.All())
 		col.Type.Sort(all)
@@ -47,13 +47,17 @@ func membersOf(col *collection.Collection) (members [][]string) {
 			if col.Type == collection.TypeSortedSet {
 				m.Value = strconv.AppendFloat(nil, m.Score, 'g', -1, 64)
 			}
-			members = append(members, texts(m.Name, m.Value))
+			member := texts(m.Name, m.Value)
+			if m.ExpiresAt != 0 {
+				member = append(member, strconv.FormatInt(c.forClients(m.ExpiresAt), 10))
+			}
+			members = append(members, member)
 		}
 	}
 	return members
 }
 
-func membersOfStream(s collection.Stream) (members [][]string) {
+func (c *call) membersOfStream(s collection.Stream) (members [][]string) {
 	for _, e := range s.Range(collection.ID{}, collection.MaxID, 0, false) {
 		members = append(members, append([]string{e.ID.String()}, texts(e.Words...)...))
 	}
@@ -67,6 +71,18 @@ func membersOfStream(s collection.Stream) (members [][]string) {
 				members = append(members, []string{"pending", string(g.Name), string(p.Consumer), p.ID.String(), fmt.Sprint(p.DeliveredAt), strconv.Itoa(p.Deliveries)})
 			}
 		}
+		for _, p := range g.Pending().From(collection.ID{}, 0) {
+			if p.Released {
+				members = append(members, []string{"released", string(g.Name), p.ID.String(), strconv.Itoa(p.Deliveries)})
+			}
+		}
+	}
+	producers, usual := s.Producers(c.now()), collection.DefaultProducerStats
+	if producers.DurationSeconds != usual.DurationSeconds || producers.MaxMessages != usual.MaxMessages {
+		members = append(members, []string{"idmp", strconv.Itoa(producers.DurationSeconds), strconv.Itoa(producers.MaxMessages)})
+	}
+	for _, m := range producers.Messages() {
+		members = append(members, []string{"message", string(m.Producer), string(m.Name), m.ID.String()})
 	}
 	return members
 }
@@ -156,6 +172,13 @@ func (c *call) addMember(col *collection.Collection, member []string) {
 		return
 	case collection.TypeHash:
 		added.Value = m[1]
+		if len(m) > 2 {
+			added.ExpiresAt = c.slew().Time(min(int64(integer(m[2])), collection.MaxExpiry))
+		}
+		hash := collection.Table{Collection: col}
+		require(!hash.Has(added.Name), errBadPayload)
+		c.putField(hash, added)
+		return
 	case collection.TypeSortedSet:
 		added.Score, _ = strconv.ParseFloat(member[1], 64)
 	}
@@ -174,9 +197,21 @@ func (c *call) addToStream(s collection.Stream, m [][]byte) {
 		require(s.Group(m[1]) == nil, errBadPayload)
 		(&collection.Group{Stream: s, Name: m[1], Last: id(2), Read: integer(m[3])}).Put()
 	case "consumer":
-		s.Group(m[1]).PutConsumer(collection.Consumer{Name: m[2], SeenAt: c.now()})
+		s.Group(m[1]).PutConsumer(collection.Consumer{Name: m[2], SeenAt: c.now(), ActiveAt: c.now()})
 	case "pending":
 		s.Group(m[1]).Assign(collection.Pending{ID: id(3), Consumer: m[2], DeliveredAt: int64(integer(m[4])), Deliveries: integer(m[5])})
+	case "released":
+		c.requireNewStreams("a stream with entries that XNACK has released")
+		s.Group(m[1]).Assign(collection.Pending{ID: id(2), Deliveries: integer(m[3]), Released: true})
+	case "idmp":
+		c.requireNewStreams("a stream with IDMP")
+		producers := s.Producers(c.now())
+		producers.DurationSeconds = integerIn(m[1], 1, maxProducerSeconds, errBadPayload)
+		producers.MaxMessages = integerIn(m[2], 1, maxProducerMessages, errBadPayload)
+		producers.Put()
+	case "message":
+		c.requireNewStreams("a stream with IDMP")
+		remember(s.Producers(c.now()), collection.Message{Producer: m[1], Name: m[2], ID: id(3)})
 	default:
 		s.Add(collection.Entry{ID: id(0), Words: m[1:]})
 	}

@@ -8,17 +8,35 @@ import (
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 )
 
+// putPairs stores the fields that follow the key of the command, and returns how many of them are new.
+func (c *call) putPairs(h collection.Table) (added int) {
+	for pair := range slices.Chunk(c.args[2:], 2) {
+		if h.Put(collection.Member{Name: pair[0], Value: pair[1]}) {
+			added++
+		}
+	}
+	return added
+}
+
 func hset(c *call) any {
 	c.requireArity(len(c.args)%2 == 0)
 	h := c.table(c.args[1])
-	before := h.Len()
-	for pair := range slices.Chunk(c.args[2:], 2) {
-		h.Put(collection.Member{Name: pair[0], Value: pair[1]})
-	}
+	added := c.putPairs(h)
 	if c.save(h.Collection, "hset"); c.Name == "hmset" {
 		return OK
 	}
-	return h.Len() - before
+	return added
+}
+
+// hreplace serves HREPLACE KEY FIELD VALUE…, which Redis lacks. It replaces a whole hash and its expiry. A connection sends it for
+// HIMPORT SET.
+func hreplace(c *call) any {
+	c.requireArity(len(c.args)%2 == 0)
+	h := c.table(c.args[1])
+	h.Clear()
+	c.putPairs(h)
+	c.saveUntil(h.Collection, "hset", Expiry{})
+	return OK
 }
 
 func hsetnx(c *call) any {

@@ -88,11 +88,19 @@ const smallTable = 128
 
 func scanMembers(c *call) any {
 	cursor, t, pattern, count := cursorIn(c.args[2]), c.table(c.args[1]), []byte("*"), 10
+	onlyNames := false
 	for w := words(c.args[3:]); len(w) > 0 && t.Len() > 0; require(count > 0, ErrSyntax) {
-		if choice(w.next(), "match", "count") == 0 {
+		switch choice(w.next(), "match", "count", "novalues", "noscores") {
+		case 0:
 			pattern = w.next()
-		} else {
+		case 1:
 			count = integer(w.next())
+		case 2:
+			require(t.Type == collection.TypeHash, "ERR NOVALUES option can only be used in HSCAN")
+			onlyNames = true
+		default:
+			require(t.Type == collection.TypeSortedSet, "ERR NOSCORES option can only be used in ZSCAN")
+			onlyNames = true
 		}
 	}
 	if t.Len() <= smallTable {
@@ -104,7 +112,7 @@ func scanMembers(c *call) any {
 	for _, m := range members {
 		switch {
 		case string(pattern) != "*" && !glob.Matches(pattern, m.Name):
-		case t.Type == collection.TypeSet:
+		case onlyNames || t.Type == collection.TypeSet:
 			out = append(out, m.Name)
 		case t.Type == collection.TypeHash:
 			out = append(out, m.Name, m.Value)

@@ -31,7 +31,10 @@ func (c *call) requireNewStreams(feature string) {
 
 // replicates reports whether the command repeats one that another server has accepted: the follower of kvctl import begins each program
 // with CHECKPOINT. Such a command is spared the checks that Redis 7.0, Valkey or a replica of Redis 8 do not make.
-func (c *call) replicates() bool { return c.allOrNothing }
+func (c *call) replicates() bool {
+	last := c.program.Commands[len(c.program.Commands)-1] // with --partial, CHECKPOINT may come last
+	return c.allOrNothing || is(last[0], "checkpoint")
+}
 
 const errBadID = "ERR Invalid stream ID specified as stream command argument"
 

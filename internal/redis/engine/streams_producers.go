@@ -52,12 +52,14 @@ func remember(p *collection.Producers, m collection.Message) {
 }
 
 func xidmprecord(c *call) any {
+	trimmed := len(c.args) == 6 && is(c.args[5], "trimmed") // an import also records the messages whose entries are gone
+	c.requireArity(len(c.args) == 5 || trimmed)
 	c.requireNewStreams("XIDMPRECORD")
 	m := collection.Message{Producer: c.args[2], Name: c.args[3], ID: exactID(c.args[4])}
 	require(len(m.Producer) > 0, "ERR producer ID must be non-empty")
 	require(len(m.Name) > 0, "ERR idempotent ID must be non-empty")
 	s := c.existingStream(c.args[1])
-	require(s.Has(m.ID), "ERR No such message in stream")
+	require(s.Has(m.ID) || trimmed, "ERR No such message in stream")
 	p := s.Producers(c.now())
 	if id, found := p.Find(m.Producer, m.Name); found {
 		require(id == m.ID, "ERR IID already exists for this producer with a different stream ID")

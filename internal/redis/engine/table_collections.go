@@ -68,7 +68,7 @@ func addCollections() {
 	add("xdel", -3, one, removes, xdel)
 	add("xdelex", -5, one, removes, xdelex)
 	add("xcfgset", -2, one, adds, xcfgset)
-	add("xidmprecord", 5, one, adds, xidmprecord)
+	add("xidmprecord", -5, one, adds, xidmprecord)
 	add("xsetid", -3, one, adds, xsetid)
 	add("xrange xrevrange", -4, one, reads, xrange)
 	add("xread", -4, streams, reads|Blocks, xread)

@@ -1,37 +1,47 @@
 package rdb
 
 import (
+	"cmp"
 	"encoding/binary"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
 )
 
-// Payloads have the oldest version that can express them: that of Redis 5, or of Redis 7 for streams.
-const (
-	plainVersion  = 9
-	streamVersion = 10
-)
+// Payloads have the oldest version that can express them: that of Redis 5, unless their kind came later.
+const plainVersion = 9
+
+// laterVersions are those of Redis 7.0, 7.4, 8.6 and 8.8.
+var laterVersions = map[byte]uint16{kindStream2: 10, kindHashExpiring: 12, kindStream4: 13, kindStream5: 14}
 
 // Dump returns the payload for the only piece of a key. Its consumers are said to be seen at a time.
 // REQUIRES: the members fit the type. A stream has its entries, its history, and then each group followed by its consumers and pending entries.
+// What it remembers of producers comes last.
 func Dump(p Piece, nowMillis int64) []byte { return dump(p, nowMillis, kindStream2) }
 
 // DumpForRedis6 is Dump without the counters of streams, which came with Redis 7.
 func DumpForRedis6(p Piece, nowMillis int64) []byte { return dump(p, nowMillis, kindStream1) }
 
 func dump(p Piece, nowMillis int64, streamKind byte) []byte {
-	kind, version := map[string]byte{"list": kindList, "set": kindSet, "hash": kindHash, "zset": kindSortedSet, "stream": streamKind}[p.Type], plainVersion
+	kind := map[string]byte{"list": kindList, "set": kindSet, "hash": kindHash, "zset": kindSortedSet, "stream": streamKind}[p.Type]
+	switch {
+	case kind == kindHash && slices.ContainsFunc(p.Members, expires):
+		kind = kindHashExpiring
+	case kind == kindStream2 && len(only(p.Members, "released")) > 0:
+		kind = kindStream5
+	case kind == kindStream2 && len(only(p.Members, "idmp", "message")) > 0:
+		kind = kindStream4
+	}
 	w := writer{kind}
 	switch kind {
+	case kindHashExpiring:
+		w.expiringHash(p.Members)
 	case kindString:
 		w.text(string(p.Value))
-	case kindStream1:
+	case kindStream1, kindStream2, kindStream4, kindStream5:
 		w.stream(kind, p.Members, nowMillis)
-	case kindStream2:
-		w.stream(kind, p.Members, nowMillis)
-		version = streamVersion
 	default:
 		w.length(uint64(len(p.Members)))
 		for _, m := range p.Members {
@@ -43,11 +53,33 @@ func dump(p Piece, nowMillis int64, streamKind byte) []byte {
 			}
 		}
 	}
-	b := binary.LittleEndian.AppendUint16(w, uint16(version))
+	b := binary.LittleEndian.AppendUint16(w, cmp.Or(laterVersions[kind], plainVersion))
 	return binary.LittleEndian.AppendUint64(b, checksum(0, b))
 }
 
+func expires(field []string) bool { return len(field) > 2 }
+
 type writer []byte
+
+func (w *writer) expiringHash(fields [][]string) {
+	earliest := int64(math.MaxInt64)
+	for _, field := range fields {
+		if expires(field) {
+			earliest = min(earliest, numberOf(field[2]))
+		}
+	}
+	w.millis(earliest)
+	w.length(uint64(len(fields)))
+	for _, field := range fields {
+		after := int64(0)
+		if expires(field) {
+			after = numberOf(field[2]) - earliest + 1
+		}
+		w.length(uint64(after))
+		w.text(field[0])
+		w.text(field[1])
+	}
+}
 
 func (w *writer) length(n uint64) {
 	switch {
@@ -103,6 +135,16 @@ func sections(members [][]string, word string) (all [][][]string) {
 	return all
 }
 
+// only returns the members of a stream that begin with one of some words.
+func only(members [][]string, words ...string) (found [][]string) {
+	for _, m := range members {
+		if slices.Contains(words, m[0]) {
+			found = append(found, m)
+		}
+	}
+	return found
+}
+
 // nodeEntries is how many entries share a listpack, as in Redis.
 const nodeEntries = 100
 
@@ -127,6 +169,33 @@ func (w *writer) stream(kind byte, members [][]string, nowMillis int64) {
 	for _, g := range groups {
 		w.group(kind, g, nowMillis)
 	}
+	if kind >= kindStream4 {
+		w.producers(members[count:])
+	}
+}
+
+func (w *writer) producers(members [][]string) {
+	seconds, most := int64(defaultProducerSeconds), int64(defaultProducerMessages)
+	for _, m := range only(members, "idmp") {
+		seconds, most = numberOf(m[1]), numberOf(m[2])
+	}
+	w.length(uint64(seconds))
+	w.length(uint64(most))
+	messages, byProducer := only(members, "message"), map[string][][]string{}
+	for _, m := range messages {
+		byProducer[m[1]] = append(byProducer[m[1]], m)
+	}
+	w.length(uint64(len(byProducer)))
+	for _, producer := range slices.Sorted(maps.Keys(byProducer)) {
+		w.text(producer)
+		w.length(uint64(len(byProducer[producer])))
+		for _, m := range byProducer[producer] {
+			w.text(m[2])
+			w.id(idOf(m[3]))
+		}
+	}
+	w.length(uint64(len(messages))) // the counters begin again
+	w.length(0)
 }
 
 func (w *writer) group(kind byte, members [][]string, nowMillis int64) {
@@ -135,7 +204,10 @@ func (w *writer) group(kind byte, members [][]string, nowMillis int64) {
 	if kind >= kindStream2 {
 		w.length(uint64(numberOf(members[0][3])))
 	}
-	pending := slices.DeleteFunc(slices.Clone(members), func(m []string) bool { return m[0] != "pending" })
+	pending, released := only(members, "pending"), only(members, "released")
+	for _, m := range released {
+		pending = append(pending, []string{"pending", m[1], "", m[2], "0", m[3]})
+	}
 	slices.SortFunc(pending, func(a, b []string) int { return idOf(a[3]).compare(idOf(b[3])) })
 	w.length(uint64(len(pending)))
 	for _, p := range pending {
@@ -146,7 +218,7 @@ func (w *writer) group(kind byte, members [][]string, nowMillis int64) {
 	// A consumer may appear only in its pending entries, if the stream was read while it changed.
 	var consumers []string
 	owned := map[string][]id{}
-	for _, m := range members[1:] {
+	for _, m := range only(members, "consumer", "pending") {
 		ids, known := owned[m[2]]
 		if !known {
 			consumers = append(consumers, m[2])
@@ -160,9 +232,18 @@ func (w *writer) group(kind byte, members [][]string, nowMillis int64) {
 	for _, name := range consumers {
 		w.text(name)
 		w.millis(nowMillis)
+		if kind >= kindStream3 { // when it was active
+			w.millis(nowMillis)
+		}
 		w.length(uint64(len(owned[name])))
 		for _, i := range owned[name] {
 			*w = append(*w, i.raw()...)
+		}
+	}
+	if kind >= kindStream5 {
+		w.length(uint64(len(released)))
+		for _, m := range released {
+			*w = append(*w, idOf(m[2]).raw()...)
 		}
 	}
 }

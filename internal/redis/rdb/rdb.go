@@ -34,8 +34,8 @@ type Piece struct {
 
 // Notes is what a snapshot has besides keys.
 type Notes struct {
-	// Functions counts the libraries of functions.
-	Functions int
+	// Libraries has the code of the libraries of functions, up to about maxLibrariesBytes.
+	Libraries []string
 	// StreamDatabase is the database that is selected in the commands which follow the snapshot of a replica.
 	StreamDatabase int
 	// AOFBase is set for the first part of an append-only file. The later writes are in other files.
@@ -77,6 +77,10 @@ const (
 	opEnd
 )
 
+// maxLibrariesBytes is far more than a namespace accepts, so its refusal tells that some are missing. Each library counts libraryBytes
+// besides its code.
+const maxLibrariesBytes, libraryBytes = 16 << 20, 64
+
 // maxVersion is the last one that may have the known layout. Within it, an unknown item ends the snapshot.
 const maxVersion = 99
 
@@ -88,6 +92,7 @@ func Read(in *bufio.Reader, yield func(Piece) error) (notes Notes, err error) {
 	version := r.version(head)
 	// importing has the slots that the node is still receiving. Their keys are incomplete, and belong to another node.
 	var importing [Slots]bool
+	librariesBytes := 0
 	for database, expiresAt, lacks := 0, int64(0), ""; ; {
 		switch op := r.byte(); op {
 		case opSlotImport:
@@ -100,8 +105,9 @@ func Read(in *bufio.Reader, yield func(Piece) error) (notes Notes, err error) {
 		case opSlotInfo:
 			r.skipLengths(3)
 		case opFunction:
-			r.text()
-			notes.Functions++
+			if code := r.text(); librariesBytes < maxLibrariesBytes {
+				notes.Libraries, librariesBytes = append(notes.Libraries, code), librariesBytes+len(code)+libraryBytes
+			}
 		case opModuleAux:
 			r.skipLengths(3)
 			r.skipModule()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 )
@@ -39,9 +40,6 @@ const (
 	maxPending = 1 << 21
 )
 
-// RemembersProducers is what a stream lacks that drops repeated entries.
-const RemembersProducers = "the stream remembers its producers (IDMP), which Kvasir does not support"
-
 func (r *reader) stream(kind byte) {
 	var last *id
 	r.each("stream", func() {
@@ -59,19 +57,26 @@ func (r *reader) stream(kind byte) {
 	}
 	r.add("history", generated.String(), strconv.FormatUint(added, 10), deleted.String())
 	r.each("stream", func() { r.group(kind) })
-	if kind < kindStream4 {
-		return
+	if kind >= kindStream4 {
+		r.producers()
 	}
-	r.skipLengths(2) // how long and how many identifiers of producers are kept
+}
+
+// For how many seconds, and how many messages of each producer, a stream remembers unless XCFGSET has changed that.
+const defaultProducerSeconds, defaultProducerMessages = 100, 100
+
+// producers reads what a stream remembers for IDMP.
+func (r *reader) producers() {
+	number := func(n uint64) string { return strconv.FormatUint(min(n, 1<<62), 10) }
+	seconds, messages := r.length(), r.length()
+	if seconds != defaultProducerSeconds || messages != defaultProducerMessages {
+		r.add("idmp", number(seconds), number(messages))
+	}
 	r.each("stream", func() {
-		r.bytes()
-		r.each("stream", func() {
-			r.bytes()
-			r.id()
-			r.piece.Lacks = RemembersProducers
-		})
+		producer := r.text()
+		r.each("stream", func() { r.add("message", producer, r.text(), r.id().String()) })
 	})
-	r.skipLengths(2)
+	r.skipLengths(2) // how many were ever added, and how many were duplicates
 }
 
 // entries reads those of a listpack, which have to follow the last one. It returns the one that is the last then.
@@ -134,6 +139,16 @@ func (r *reader) group(kind byte) {
 			r.piece.Lacks = fmt.Sprintf("a group of the stream has more than %d pending entries: acknowledge some", maxPending)
 		}
 	})
+	find := func() (_ delivery, found bool) {
+		i, found := slices.BinarySearchFunc(pending, r.rawID(r.fixed(idBytes)), delivery.compare)
+		if found {
+			return pending[i], true
+		}
+		if len(pending) < maxPending {
+			r.damaged("a consumer has a pending entry that its group lacks")
+		}
+		return delivery{}, false
+	}
 	r.each("stream", func() {
 		consumer := r.text()
 		if r.millis(); kind >= kindStream3 { // when it was seen, and when it was active
@@ -141,18 +156,16 @@ func (r *reader) group(kind byte) {
 		}
 		r.add("consumer", name, consumer)
 		r.each("stream", func() {
-			i, found := slices.BinarySearchFunc(pending, r.rawID(r.fixed(idBytes)), delivery.compare)
-			if found {
-				r.add("pending", name, consumer, pending[i].String(), strconv.FormatInt(max(pending[i].at, 0), 10), strconv.FormatUint(min(pending[i].count, 1<<62), 10))
-			} else if len(pending) < maxPending {
-				r.damaged("a consumer has a pending entry that its group lacks")
+			if d, found := find(); found {
+				r.add("pending", name, consumer, d.String(), strconv.FormatInt(max(d.at, 0), 10), strconv.FormatUint(min(d.count, 1<<62), 10))
 			}
 		})
 	})
 	if kind >= kindStream5 {
 		r.each("stream", func() {
-			r.fixed(idBytes)
-			r.piece.Lacks = "the stream has pending entries without a consumer (XNACK), which Kvasir does not support: claim them"
+			if d, found := find(); found {
+				r.add("released", name, d.String(), strconv.FormatUint(min(d.count, math.MaxInt64), 10))
+			}
 		})
 	}
 }

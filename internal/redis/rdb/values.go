@@ -1,6 +1,7 @@
 package rdb
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"strconv"
@@ -146,32 +147,46 @@ func (r *reader) textScore() string {
 	return r.parsedScore(string(r.fixed(uint64(size))))
 }
 
-// FieldsExpire is what a hash lacks whose fields have expiries.
-const FieldsExpire = "fields of the hash expire, which Kvasir does not support"
+// addField adds a field that expires at a time, or never if that is 0.
+func (r *reader) addField(name, value string, expiresAt int64) {
+	switch {
+	case expiresAt < 0:
+		r.damaged("a field has an impossible expiry")
+	case expiresAt == 0:
+		r.add(name, value)
+	default:
+		r.add(name, value, strconv.FormatInt(expiresAt, 10))
+	}
+}
+
+// valkeyNever is the expiry of a field that has none in Valkey.
+const valkeyNever = -1
 
 func (r *reader) expiringHash(kind byte) {
-	note := func(expires bool) {
-		if expires {
-			r.piece.Lacks = FieldsExpire
-		}
-	}
 	switch {
 	case kind == kindHashListpackExpiring:
 		r.millis() // the earliest expiry
 		r.piece.Type = "hash"
-		for p := r.listpack(); p.more(); note(p.number() != 0) {
-			r.add(p.word(), p.word())
+		for p := r.listpack(); p.more(); {
+			r.addField(p.word(), p.word(), p.number())
 		}
 	case kind == kindHashExpiring:
-		r.millis()
+		earliest := r.millis()
 		r.each("hash", func() {
-			note(r.length() != 0)
-			r.add(r.text(), r.text())
+			expiresAt := int64(r.length()) // 0 for never, and otherwise 1 + the time after the earliest
+			if expiresAt != 0 {
+				expiresAt += earliest - 1
+			}
+			r.addField(r.text(), r.text(), expiresAt)
 		})
 	case r.valkey:
 		r.each("hash", func() {
-			r.add(r.text(), r.text())
-			note(r.millis() != -1)
+			name, value, expiresAt := r.text(), r.text(), r.millis()
+			if expiresAt == valkeyNever {
+				r.add(name, value)
+			} else {
+				r.addField(name, value, cmp.Or(expiresAt, 1))
+			}
 		})
 	default:
 		r.unknown(kind)

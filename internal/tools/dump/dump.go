@@ -3,6 +3,7 @@
 package dump
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,23 +11,29 @@ import (
 	"iter"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
 	"github.com/tidwall/redcon"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
 
-// Member is an element of a list or set, a field and its value, a member and its score, or the ID of a stream's entry with its fields and
-// values. After the entries, a stream has these:
+// Member is an element of a list or set, a field with its value and perhaps its expiry in milliseconds since 1970, a member and its
+// score, or the ID of a stream's entry with its fields and values. After the entries, a stream has these:
 //
 //	history  LAST-ID ENTRIES-ADDED MAX-DELETED-ID
 //	group    GROUP LAST-ID ENTRIES-READ
 //	consumer GROUP CONSUMER
 //	pending  GROUP CONSUMER ID DELIVERED-AT DELIVERIES
+//	released GROUP ID DELIVERIES, for a pending entry after XNACK
+//	idmp     SECONDS MESSAGES, if XCFGSET has changed them
+//	message  PRODUCER NAME ID, for IDMP; only a snapshot or a payload has these, since no command lists them
 type Member []string
 
 // Lines writes members for people, with tabs between their words. Words that could be misread are in quotes.
@@ -88,6 +95,8 @@ type Key struct {
 	Name string
 	// Type is as the command TYPE names it.
 	Type string
+	// FieldsMayExpire makes Pieces ask for the expiries of the fields of a hash.
+	FieldsMayExpire bool
 	// Do runs a command that reads. A reply is nil, a string, an int64, []byte or []any.
 	Do func(words ...string) (any, error)
 }
@@ -101,9 +110,27 @@ func Open(ctx context.Context, c *client.Client, namespace string, name []byte, 
 		}
 		return replies[0], err
 	}}
-	kind, err := k.Do("type", k.Name)
-	k.Type = text(kind)
+	v, err := c.Get(ctx, name, client.Namespace(namespace), client.At(at), clientopt.Raw())
+	switch {
+	case errors.Is(err, client.ErrNotFound):
+		k.Type, err = "none", nil
+	case err == nil:
+		k.Type = cmp.Or(partition.TypeOf(v.Value), partition.PlainType)
+		_, _, k.FieldsMayExpire = partition.CutLifespan(partition.CompoundOf(v.Value).Body)
+	}
 	return k, err
+}
+
+// OwnExpiry returns the expiry that the key was given, which is zero for never. A hash is shown to expire earlier if its last field does.
+func (k Key) OwnExpiry(shown time.Time) (time.Time, error) {
+	if !k.FieldsMayExpire || shown.IsZero() {
+		return shown, nil
+	}
+	reply, err := k.Do("pexpiretime", k.Name)
+	if at, _ := reply.(int64); at > 0 {
+		return time.UnixMilli(at), err
+	}
+	return time.Time{}, err
 }
 
 // IsWrongType reports whether a get has failed because its key has a collection.
@@ -178,7 +205,7 @@ func words(reply any) (all Member) {
 	return all
 }
 
-// widths has the number of words of a member, for all types but streams.
+// widths has the number of words of a member, for all types but streams. A field that expires has one more.
 var widths = map[string]int{"list": 1, "set": 1, "hash": 2, "zset": 2}
 
 // A piece is small enough for one command, however large its collection is.

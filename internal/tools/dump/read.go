@@ -148,7 +148,11 @@ func (r *reader) scan() {
 		if len(reply) != 2 {
 			return
 		}
-		r.emit(MembersOf(r.Type, reply[1])...)
+		if members := MembersOf(r.Type, reply[1]); r.Type == "hash" {
+			r.emitFields(members)
+		} else {
+			r.emit(members...)
+		}
 		if cursor = text(reply[0]); cursor == "0" {
 			return
 		}
@@ -199,8 +203,8 @@ func (r *reader) info(what string, group ...string) []any {
 	return r.batch(func(string) []string { return append([]string{"xinfo", what, r.Name}, group...) })
 }
 
-// field returns a field of a reply of XINFO, or "".
-func field(reply any, name string) string {
+// Field returns a field of a reply such as that of XINFO, or "".
+func Field(reply any, name string) string {
 	for pair := range slices.Chunk(list(reply), 2) {
 		if text(pair[0]) == name {
 			return text(pair[len(pair)-1])
@@ -212,16 +216,23 @@ func field(reply any, name string) string {
 // stream reads the positions of the groups first. So an entry that is delivered meanwhile is delivered again, and not lost.
 func (r *reader) stream() {
 	groups, info := r.info("groups"), r.info("stream")
-	last := field(info, "last-generated-id")
+	last := Field(info, "last-generated-id")
 	r.byID(func(from, count string) []string { return []string{"xrange", r.Name, from, last, "count", count} }, slices.Clip)
-	r.emit(Member{"history", last, cmp.Or(field(info, "entries-added"), field(info, "length")), cmp.Or(field(info, "max-deleted-entry-id"), "0-0")})
+	r.emit(Member{"history", last, cmp.Or(Field(info, "entries-added"), Field(info, "length")), cmp.Or(Field(info, "max-deleted-entry-id"), "0-0")})
 	for _, g := range groups {
-		name := field(g, "name")
-		r.emit(Member{"group", name, field(g, "last-delivered-id"), cmp.Or(field(g, "entries-read"), "-1")})
-		r.emit(topology.Convert(r.info("consumers", name), func(c any) Member { return Member{"consumer", name, field(c, "name")} })...)
+		name := Field(g, "name")
+		r.emit(Member{"group", name, Field(g, "last-delivered-id"), cmp.Or(Field(g, "entries-read"), "-1")})
+		r.emit(topology.Convert(r.info("consumers", name), func(c any) Member { return Member{"consumer", name, Field(c, "name")} })...)
 		r.byID(func(from, count string) []string { return []string{"xpending", r.Name, name, from, last, count} }, func(p Member) Member {
 			idle, _ := strconv.ParseInt(p[2], 10, 64)
+			if p[1] == "" && idle == -1 {
+				return Member{"released", name, p[0], p[3]}
+			}
 			return Member{"pending", name, p[1], p[0], fmt.Sprint(time.Now().UnixMilli() - idle), p[3]}
 		})
+	}
+	const usual = "100"
+	if seconds, messages := cmp.Or(Field(info, "idmp-duration"), usual), cmp.Or(Field(info, "idmp-maxsize"), usual); seconds != usual || messages != usual {
+		r.emit(Member{"idmp", seconds, messages})
 	}
 }

@@ -35,9 +35,7 @@ func (a Addition) Write(ctx context.Context, c *client.Client, namespace string)
 	for piece := range pieces(a.Members) {
 		commands, _ := a.commands(piece)
 		for i, command := range commands {
-			if command[0] == "xclaim" {
-				commands[i] = append(command, "trimmed") // otherwise XCLAIM skips entries that the stream no longer has
-			}
+			commands[i] = ForKvasir(command)
 		}
 		if a.Replace {
 			commands, a.Replace = slices.Insert(commands, 0, []string{"del", key}), false
@@ -59,6 +57,14 @@ func Commands(key, kind string, members []Member) ([][]string, error) {
 	return Addition{Key: []byte(key), Type: kind, MaxWordBytes: math.MaxInt}.commands(members)
 }
 
+// ForKvasir returns one of Commands with the option by which Kvasir also accepts an entry that the stream no longer has.
+func ForKvasir(command []string) []string {
+	if command[0] == "xclaim" || command[0] == "xidmprecord" {
+		return append(command, "trimmed")
+	}
+	return command
+}
+
 var adds = map[string]string{"list": "rpush", "set": "sadd", "hash": "hset", "zset": "zadd"}
 
 func (a Addition) commands(members []Member) (commands [][]string, _ error) {
@@ -72,6 +78,8 @@ func (a Addition) commands(members []Member) (commands [][]string, _ error) {
 			return nil, Refusal(fmt.Sprintf("a member is longer than the limit of %d bytes", a.MaxWordBytes))
 		case a.Type == "stream" && streamCommands(add[1], m) != nil:
 			commands = append(commands, streamCommands(add[1], m)...)
+		case a.Type == "hash" && m.FieldExpiry() != 0:
+			add = append(add, m[:2]...)
 		case len(m) == 0 || len(m) != widths[a.Type] || a.Type == "zset" && !isScore(m[1]):
 			return nil, Refusal(fmt.Sprintf("%.40q is not a member of a %s", m[:min(len(m), 6)], a.Type))
 		case a.Type == "zset":
@@ -83,7 +91,7 @@ func (a Addition) commands(members []Member) (commands [][]string, _ error) {
 	if a.Type == "stream" {
 		return commands, nil
 	}
-	return [][]string{add}, nil
+	return append([][]string{add}, expiryCommands(add[1], members)...), nil
 }
 
 func isScore(word string) bool {
@@ -103,6 +111,12 @@ func streamCommands(key string, m Member) [][]string {
 		return [][]string{{"xgroup", "createconsumer", key, m[1], m[2]}}
 	case len(m) == 6 && m[0] == "pending":
 		return [][]string{{"xclaim", key, m[1], m[2], "0", m[3], "time", m[4], "retrycount", m[5], "force", "justid"}}
+	case len(m) == 4 && m[0] == "released":
+		return [][]string{{"xnack", key, m[1], "fail", "ids", "1", m[2], "retrycount", m[3], "force"}}
+	case len(m) == 3 && m[0] == "idmp":
+		return [][]string{{"xcfgset", key, "idmp-duration", m[1], "idmp-maxsize", m[2]}}
+	case len(m) == 4 && m[0] == "message":
+		return [][]string{{"xidmprecord", key, m[1], m[2], m[3]}}
 	case len(m) >= 3 && len(m)%2 == 1 && entryID.MatchString(m[0]):
 		return [][]string{append([]string{"xadd", key}, m...)}
 	}

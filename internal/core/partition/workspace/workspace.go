@@ -113,7 +113,7 @@ func (w *Workspace) Apply(c *caspaxos.Change) (o caspaxos.Outcome, ok bool) {
 		return o, false
 	}
 	page, last := partition.IsPage(c.Key), w.writes[string(c.Key)]
-	found := caspaxos.Found{NoRoom: w.cfg.NoRoom}
+	found := caspaxos.Found{NoRoom: w.cfg.NoRoom, Lifespans: partition.Lifespans{}}
 	if w.Changes(c.Key) {
 		found.Record = w.recordOf(c.Key, last, c.Verb == caspaxos.Check)
 	} else if found.Record = w.read(c.Key, page && c.Verb == caspaxos.Check); found.Record.Kind != 0 {

@@ -18,6 +18,8 @@ type expiry struct {
 	index int
 	// overwritten is set once a read has found another version.
 	overwritten bool
+	// byFields is set if the value is a hash that ends with its last field.
+	byFields bool
 }
 
 // expiryBytes is the memory that an expiry takes besides its key.

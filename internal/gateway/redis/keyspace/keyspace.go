@@ -207,9 +207,12 @@ func (f *Notifier) emitGroup() {
 func (f *Notifier) emitChange(c client.Change, renamed string) {
 	if x := f.mu.expiries; x != nil {
 		if old := x.of[string(c.Key)]; old != nil && old.version.Compare(c.Version) < 0 && old.at.Before(c.Time) {
-			f.cfg.Emit("expired", c.Key) // the key was written again before its turn to be read
+			f.emitExpired(old) // the key was written again before its turn to be read
 		}
 		x.note(c.Key, c.Version, c.ExpiresAt, f.cfg.RoomBytes())
+		if f.cfg.Collections {
+			x.noteValue(c.Key, c.Version, c.Value)
+		}
 	}
 	switch {
 	case renamed != "" && c.Kind == client.Deleted == (renamed == "rename_from"):
@@ -220,8 +223,8 @@ func (f *Notifier) emitChange(c client.Change, renamed string) {
 		return
 	case c.Version.Changed == 0 && c.Timestamp <= c.Version.Timestamp: // a change of an expiry is later than its value
 		if t, event := collection.Describe(c.Value); t != collection.TypeString {
-			if event != "" {
-				f.cfg.Emit(event, c.Key)
+			for one := range strings.FieldsSeq(event) {
+				f.cfg.Emit(one, c.Key)
 			}
 			return
 		}
@@ -305,7 +308,7 @@ func (f *Notifier) evaluateExpiry(e *expiry, v client.Value, err error) {
 		x.putBack(e, time.Now().Add(retryAfter))
 	case found == e.version:
 		x.remove(e)
-		f.cfg.Emit("expired", []byte(e.key))
+		f.emitExpired(e)
 	case e.overwritten: // a scan has found it just before a write that the feed had already delivered
 		x.remove(e)
 	default: // the feed will show whether the write came before the expiry
@@ -369,5 +372,5 @@ func (f *Notifier) scan(ctx context.Context) error {
 		}
 		f.mu.Unlock()
 	}
-	return nil
+	return f.scanHashes(ctx)
 }
