@@ -17,6 +17,9 @@ x-orchestrator: &orchestrator
     KVNODE_TLS__KEY=/etc/kvasir/tls/kvasir.key,\
     KVNODE_TLS__CA=/etc/kvasir/tls/ca.pem,\
     KVNODE_ADMIN_TLS=on,\
+    KVNODE_REDIS_LISTEN=0.0.0.0:7404,\
+    KVNODE_REDIS_SENTINEL_PORT=7406,\
+    KVNODE_REDIS_REPLICA_PORT=7407,\
     KVNODE_GOSSIP_KEY=${KVASIR_GOSSIP_KEY},\
     KVNODE_ADVERTISE={container}.${COMPOSE_PROJECT_NAME}_default:7400"
 

@@ -41,15 +41,17 @@ type Config struct {
 	DataDir       string   `yaml:"data_dir" help:"data directory (required)"`
 	Orchestrators []string `yaml:"orchestrators" help:"gRPC addresses of orchestrators, host:port (required)"`
 
-	Listen          string   `yaml:"listen" help:"host:port for clients and nodes (gRPC)"`
-	AdminListen     string   `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
-	GossipListen    string   `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
-	RedisListen     string   `yaml:"redis_listen,omitempty" help:"host:port for Redis clients, such as 0.0.0.0:7404; empty: none"`
-	HTTPListen      string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
-	HTTPHosts       []string `yaml:"http_hosts,omitempty" help:"host names that http_listen accepts without TLS, besides IP addresses, localhost and the host of advertise"`
-	Advertise       string   `yaml:"advertise" help:"host:port at which others reach listen (default: listen)"`
-	AdminAdvertise  string   `yaml:"admin_advertise" help:"host:port at which others reach admin_listen"`
-	GossipAdvertise string   `yaml:"gossip_advertise" help:"host:port at which others reach gossip_listen"`
+	Listen            string   `yaml:"listen" help:"host:port for clients and nodes (gRPC)"`
+	AdminListen       string   `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
+	GossipListen      string   `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
+	RedisListen       string   `yaml:"redis_listen,omitempty" help:"host:port for Redis clients, such as 0.0.0.0:7404; empty: none"`
+	RedisSentinelPort int      `yaml:"redis_sentinel_port,omitempty" help:"port that answers as a Redis Sentinel, on the host of redis_listen, such as 7406; 0: none"`
+	RedisReplicaPort  int      `yaml:"redis_replica_port,omitempty" help:"port for Sentinel clients that read from replicas, on the host of redis_listen, such as 7407; 0: none"`
+	HTTPListen        string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
+	HTTPHosts         []string `yaml:"http_hosts,omitempty" help:"host names that http_listen accepts without TLS, besides IP addresses, localhost and the host of advertise"`
+	Advertise         string   `yaml:"advertise" help:"host:port at which others reach listen (default: listen)"`
+	AdminAdvertise    string   `yaml:"admin_advertise" help:"host:port at which others reach admin_listen"`
+	GossipAdvertise   string   `yaml:"gossip_advertise" help:"host:port at which others reach gossip_listen"`
 
 	CacheBytes          int64         `yaml:"cache_bytes" help:"size of the block cache, in bytes; by default smaller with less than 1 GiB of memory, and larger with more than 2 GiB"`
 	RecordCacheBytes    int64         `yaml:"record_cache_bytes" help:"size of the cache of records that are read often or were written recently, in bytes; 0: none"`
@@ -186,6 +188,9 @@ func (c *Config) Validate() error {
 	if c.RedisListen != "" {
 		bad("redis_listen", rpc.CheckAddress(c.RedisListen, false))
 	}
+	want("redis_sentinel_port", c.RedisSentinelPort, "0 to 65535", c.RedisSentinelPort >= 0 && c.RedisSentinelPort <= math.MaxUint16)
+	want("redis_replica_port", c.RedisReplicaPort, "0 to 65535", c.RedisReplicaPort >= 0 && c.RedisReplicaPort <= math.MaxUint16)
+	want("redis_replica_port", c.RedisReplicaPort, "another port than redis_sentinel_port", c.RedisReplicaPort == 0 || c.RedisReplicaPort != c.RedisSentinelPort)
 	if c.HTTPListen != "" {
 		bad("http_listen", rpc.CheckAddress(c.HTTPListen, false))
 	}
@@ -238,6 +243,7 @@ func (c *Config) role() topology.Role {
 func (c Config) hash() uint64 {
 	c.Name, c.Zone, c.Region, c.DataDir = "", "", "", ""
 	c.RedisListen, c.HTTPListen, c.HTTPHosts = "", "", nil
+	c.RedisSentinelPort, c.RedisReplicaPort = 0, 0
 	c.ReadyWhen, c.OnRemoved = "", "" // they are about the supervisor
 	c.Listen, c.AdminListen, c.GossipListen, c.Advertise, c.AdminAdvertise, c.GossipAdvertise = "", "", "", "", "", ""
 	c.Orchestrators = slices.Sorted(slices.Values(c.Orchestrators))

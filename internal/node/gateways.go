@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"net"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -92,13 +93,15 @@ func (n *Node) startGateways() {
 		})
 	}
 	if g.redisListener != nil {
+		sentinelAddress := n.addRedisPort("redis_sentinel_port", n.cfg.RedisSentinelPort)
+		replicaAddress := n.addRedisPort("redis_replica_port", n.cfg.RedisReplicaPort)
 		serve(redis.New(redis.Config{
 			Client: g.client.Load, Topology: n.fence.Topology, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 			MemoryBytes: n.cfg.MemoryBytes, Lookups: &g.lookups, Roster: g.roster, SharesReads: n.coordinator.SharesReads, SlowLog: n.slowLog, Quota: n.quota,
 			Crossings: &g.crossings, AwaitThrottle: n.coordinator.Admission.AwaitThrottle, Reader: &g.reader,
 			DeleteScanned: n.coordinator.DeleteScanned, LatestMillis: func() int64 { return max(n.clock.Now()+2*replica.MaxOffset, n.clock.Last().Millis()) },
-			Slow: n.peers.Slow, HealthChanged: n.healthChanged,
+			Slow: n.peers.Slow, HealthChanged: n.healthChanged, Alive: n.peers.Alive, SentinelAddress: sentinelAddress, ReplicaAddress: replicaAddress,
 			Get: kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
 		}).Serve, g.redisListener)
 	}
@@ -109,6 +112,25 @@ func (n *Node) startGateways() {
 			Logger: n.cfg.Logger, Metrics: n.registry, Grace: n.cfg.DrainTimeout, SlowLog: n.slowLog,
 		}).Serve, g.httpListener)
 	}
+}
+
+// addRedisPort lets the Redis listener also accept at another port of its host, and returns the address for clients, or "".
+//
+// A port that cannot be opened does not stop the node. The chart, Compose and kvctl dev set these ports for existing clusters, too, where
+// another program may have them. The node does not name such a port to clients.
+func (n *Node) addRedisPort(setting string, number int) string {
+	if number == 0 {
+		return ""
+	}
+	at := func(address string) string { return net.JoinHostPort(secure.HostIn(address), strconv.Itoa(number)) }
+	l, err := n.cfg.Seams.Listen(at(n.cfg.RedisListen))
+	if err != nil {
+		n.cfg.Logger.Error("cannot open a port for Sentinel mode, so the node runs without it: free the port or change the setting, and restart the node",
+			"setting", setting, "err", err)
+		return ""
+	}
+	n.gateways.redisListener = port.Merge(n.gateways.redisListener, l)
+	return at(n.transport.Ports.Addresses[port.Redis])
 }
 
 // newClient returns a client of the cluster that has the certificate of this node.

@@ -211,7 +211,8 @@ func TestDevStatusForPrograms(t *testing.T) {
     "client_addr": "%s",
     "admin_addr": "%s",
     "redis_addr": "%s",
-    "http_addr": "%s"
+    "http_addr": "%s",
+    "sentinel_addr": "%s"
   },
   {
     "name": "orch1",
@@ -223,7 +224,7 @@ func TestDevStatusForPrograms(t *testing.T) {
     "admin_addr": "%s"
   }
 ]
-`, b.address(0), b.address(1), b.address(4), b.address(5), b.address(-10), b.address(-9))
+`, b.address(0), b.address(1), b.address(4), b.address(5), b.address(6), b.address(-10), b.address(-9))
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("status (-want +got):\n%s", diff)
 	}

@@ -41,8 +41,8 @@ func sessionCommands() map[string]func(*call) any {
 		"auth": auth, "hello": hello, "quit": quit, "reset": reset, "select": selectNamespace,
 		"multi": multi, "exec": exec, "discard": discard, "watch": watchKeys, "unwatch": unwatch,
 		"subscribe": subscribe, "psubscribe": subscribe, "ssubscribe": subscribe, "sunsubscribe": unsubscribe, "unsubscribe": unsubscribe, "punsubscribe": unsubscribe, "pubsub": pubsubCommand,
-		"wait": wait, "script": scriptCommand,
-		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug, "sentinel": sentinel, "role": role,
+		"wait": wait, "waitaof": waitAOF, "script": scriptCommand,
+		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug, "sentinel": sentinelCommand, "role": role,
 		"slowlog": slowlogCommand, "commandlog": commandlog, "latency": latency, "monitor": monitorCommand, "acl": acl,
 		"function|kill": killScripts,
 		"himport":       func(c *call) any { return c.imports.serve(c.args) },
@@ -122,6 +122,8 @@ func (c *call) check() engine.Error {
 	switch def := c.def; {
 	case def == nil:
 		return unknownCommand(c.args)
+	case c.atSentinelPort() && (reaches(def) || def.Has(engine.Publishes)):
+		return c.notAtSentinelPort()
 	case def.LacksSubcommand(c.args):
 		return unknownSubcommand(c.args)
 	case !def.Fits(c.args):

@@ -121,6 +121,7 @@ func (s *Server) describePort(r *roster.Request) *roster.Port {
 	p := &roster.Port{}
 	if s.stopping.Err() == nil {
 		p.Address = s.cfg.Transport.Ports.Addresses[port.Redis]
+		p.SentinelAddress, p.ReplicaAddress = s.cfg.SentinelAddress, s.cfg.ReplicaAddress
 	}
 	if r.GetList() {
 		p.Clients = topology.Convert(s.everyClient(), (*conn).describe)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/sentinel"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/tracking"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
@@ -25,6 +26,7 @@ import (
 type conn struct {
 	*Server
 	transport *rpc.GatewayConn
+	port      sentinel.Port
 	ctx       context.Context
 	cancel    context.CancelFunc
 	in        input
@@ -78,7 +80,7 @@ type conn struct {
 }
 
 func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
-	c := &conn{Server: s, transport: transport, begun: time.Now(), mailbox: tracking.NewMailbox()}
+	c := &conn{Server: s, transport: transport, port: s.portOf(transport), begun: time.Now(), mailbox: tracking.NewMailbox()}
 	c.id = int64(s.cfg.Roster.Self()%(1<<20)<<32) + s.lastID.Add(1)%(1<<32) // programs keep it in a float
 	memory := transport.Memory()
 	c.transactionMemory = memory.Reserve()

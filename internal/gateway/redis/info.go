@@ -5,12 +5,14 @@ import (
 	"net"
 	"os"
 	"runtime"
+	runtimemetrics "runtime/metrics"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/sentinel"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
@@ -28,10 +30,16 @@ func info(c *call) any {
 	}
 	every := wanted["all"] || wanted["everything"]
 	all, sections := len(wanted) == 0 || wanted["default"] || every, c.infoSections()
+	if c.atSentinelPort() {
+		s, _ := c.asSentinel()
+		sections = append(sections, infoSection{"Sentinel", s.Info()})
+	} else if all || wanted["replication"] {
+		sections = append(sections, infoSection{"Replication", c.replicationInfo()})
+	}
 	if every || wanted["commandstats"] {
 		sections = append(sections, infoSection{"Commandstats", c.metrics.commandStats()})
 	}
-	if all || wanted["keyspace"] {
+	if (all || wanted["keyspace"]) && !c.atSentinelPort() {
 		sections = append(sections, infoSection{"Keyspace", c.keyspace()})
 	}
 	var page strings.Builder
@@ -53,9 +61,7 @@ func info(c *call) any {
 // infoSections has the fields of Redis that programs read, as far as the node knows them. Others are left out, because programs
 // would take a 0 for the truth.
 func (c *call) infoSections() []infoSection {
-	var memory runtime.MemStats
-	runtime.ReadMemStats(&memory)
-	resident, peak := memory.Sys-memory.HeapReleased, max(memory.HeapAlloc, memory.HeapSys)
+	heap, peak, resident := readMemory()
 	var cpu syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &cpu) // it cannot fail for the process itself
 	now, up := time.Now(), time.Since(c.started)
@@ -65,15 +71,15 @@ func (c *call) infoSections() []infoSection {
 		channels, patterns = c.cfg.Hub.Topics(ns.Lineage())
 	}
 	id, limits := c.limits()
-	used := memory.HeapAlloc
+	used := heap
 	if limits.MaxBytes > 0 { // programs compare it with maxmemory
 		used = c.cfg.Quota.Size(id)
 		peak = max(peak, used)
 	}
 	return []infoSection{
 		{"Server", []any{
-			"redis_version", c.cfg.Topology().RedisVersion(), "redis_mode", "standalone", "kvasir_version", c.cfg.Software, "os", runtime.GOOS, "arch_bits", strconv.IntSize,
-			"process_id", os.Getpid(), "run_id", runID(os.Getpid(), c.started.UnixNano(), port), "tcp_port", port, "server_time_usec", now.UnixMicro(),
+			"redis_version", c.cfg.Topology().RedisVersion(), "redis_mode", c.mode(), "kvasir_version", c.cfg.Software, "os", runtime.GOOS, "arch_bits", strconv.IntSize,
+			"process_id", os.Getpid(), "run_id", sentinel.RunID(os.Getpid(), c.started.UnixNano(), port), "tcp_port", port, "server_time_usec", now.UnixMicro(),
 			"uptime_in_seconds", int(up.Seconds()), "uptime_in_days", int(up.Hours() / 24),
 		}},
 		{"Clients", []any{"connected_clients", c.clients(), "maxclients", c.most, "blocked_clients", c.blocked.Load(), "tracking_clients", c.tracked.Clients()}},
@@ -81,17 +87,29 @@ func (c *call) infoSections() []infoSection {
 			"used_memory", used, "used_memory_human", humanBytes(used), "used_memory_rss", resident, "used_memory_rss_human", humanBytes(resident),
 			"used_memory_peak", peak, "used_memory_peak_human", humanBytes(peak), "used_memory_peak_perc", fmt.Sprintf("%.2f%%", 100*float64(used)/float64(peak)),
 			"maxmemory", limits.MaxBytes, "maxmemory_human", humanBytes(limits.MaxBytes), "maxmemory_policy", evictionPolicy(limits),
-			"mem_fragmentation_ratio", fmt.Sprintf("%.2f", float64(resident)/float64(memory.HeapAlloc)),
+			"mem_fragmentation_ratio", fmt.Sprintf("%.2f", float64(resident)/float64(heap)),
 		}},
 		{"Persistence", []any{"loading", 0, "rdb_bgsave_in_progress", 0, "aof_enabled", 1, "aof_rewrite_in_progress", 0}},
 		{"Stats", []any{
 			"total_connections_received", c.lastID.Load(), "total_commands_processed", c.metrics.served(), "evicted_keys", c.cfg.Quota.Evicted(id), "pubsub_channels", channels, "pubsub_patterns", patterns,
 			"keyspace_hits", c.cfg.Lookups.Hits.Load(), "keyspace_misses", c.cfg.Lookups.Misses.Load(),
 		}},
-		{"Replication", []any{"role", role(c).([]any)[0], "connected_slaves", c.replicas() - 1}},
 		{"CPU", []any{"used_cpu_sys", seconds(cpu.Stime), "used_cpu_user", seconds(cpu.Utime)}},
 		{"Cluster", []any{"cluster_enabled", 0}},
 	}
+}
+
+// readMemory returns the bytes of the objects on the heap, the most that the heap has had, and the bytes that the process occupies. Unlike
+// runtime.ReadMemStats, it does not stop the other goroutines.
+func readMemory() (heap, peak, resident uint64) {
+	samples := []runtimemetrics.Sample{
+		{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/unused:bytes"}, {Name: "/memory/classes/heap/free:bytes"},
+		{Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/total:bytes"},
+	}
+	runtimemetrics.Read(samples)
+	heap, unused, free := samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
+	released, total := samples[3].Value.Uint64(), samples[4].Value.Uint64()
+	return heap, heap + unused + free + released, total - released
 }
 
 // limits returns the identifier and the limits of the connection's namespace, if the client may use that.

@@ -126,7 +126,7 @@ type group struct {
 
 // windowOf returns the window with which some commands begin, or nil if joining them gains nothing.
 func (c *conn) windowOf(commands [][][]byte) *window {
-	if len(commands) < 2 || c.queue != nil || c.replies == skipNext || c.caller == nil || c.selectFailed || c.onlyListens() || c.db() == nil {
+	if len(commands) < 2 || c.queue != nil || c.replies == skipNext || c.caller == nil || c.selectFailed || c.atSentinelPort() || c.onlyListens() || c.db() == nil {
 		return nil
 	}
 	publishes := func(args [][]byte) bool { return engine.Find(args).TraitsOf(args).Has(engine.Publishes) }

@@ -25,6 +25,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/roster"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/scriptshare"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/sentinel"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/tracking"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
@@ -50,6 +51,11 @@ type Config struct {
 	// has died or come back.
 	Slow          func(node uint64) bool
 	HealthChanged func() <-chan struct{}
+	// Alive reports whether a node is expected to answer.
+	Alive func(node uint64) bool
+	// SentinelAddress and ReplicaAddress are the host:port at which clients reach those ports. Each is "" if the node lacks the port.
+	// The listener of Serve must also accept their connections.
+	SentinelAddress, ReplicaAddress string
 	// SharesReads is coordinator.Coordinator.SharesReads.
 	SharesReads func(_ *topology.Namespace, key []byte) bool
 	// Get serves the gets by which a program reads a snapshot.
@@ -120,8 +126,11 @@ type Server struct {
 	tracked    tracking.Table
 	monitors   *monitor.Relay
 	primaries  atomic.Pointer[primaries]
-	// views has a sentinelView, and censuses a *census, for the identifiers of the namespaces that clients have asked about.
-	views, censuses sync.Map
+	watcher    *sentinel.Watcher
+	// sentinelHub has the subscribers of the Sentinel port.
+	sentinelHub *pubsub.Hub
+	// censuses has a *census for the identifiers of the namespaces that clients have asked about.
+	censuses sync.Map
 	// stopping ends when the server is told to stop, and work when the commands under way have to end.
 	stopping, work context.Context
 	conns          sync.WaitGroup
@@ -142,6 +151,7 @@ func New(cfg Config) *Server {
 	s.refusalLog = rate.NewLimiter(1, 10)
 	s.feeds.of = map[uint32]*feed{}
 	s.primaries.Store(&primaries{})
+	s.watcher, s.sentinelHub = s.newWatcher(), newSentinelHub()
 	cfg.Hub.OnSignal(s.wake)
 	cfg.Hub.OnRequest(unblockRequest, s.unblock)
 	s.monitors = monitor.New(cfg.Hub, s.conns.Go)
@@ -158,9 +168,12 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		end()
 		s.eachConn(func(conn net.Conn) { conn.Close() })
 	}
+	defer s.sentinelHub.Close()
 	defer s.conns.Wait()
 	s.cfg.Roster.Serve(s.describePort)
-	s.conns.Go(func() { s.watchMasters(ctx, work) })
+	watching, endWatch := context.WithCancel(ctx)
+	defer endWatch()
+	s.conns.Go(func() { s.watcher.Run(watching) })
 	for _, task := range []func(context.Context){s.probe, s.watchRoles} {
 		s.conns.Go(func() {
 			for tick := time.Tick(waiting.ProbeInterval); ctx.Err() == nil && work.Err() == nil; {

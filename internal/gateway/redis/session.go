@@ -68,7 +68,7 @@ func hello(c *call) any {
 		return engine.Error("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time")
 	}
 	c.resp3, c.name = protocol == 3, name
-	return engine.Map{"server", "redis", "version", c.cfg.Topology().RedisVersion(), "proto", protocol, "id", c.id, "mode", "standalone", "role", "master", "modules", []any{}}
+	return engine.Map{"server", "redis", "version", c.cfg.Topology().RedisVersion(), "proto", protocol, "id", c.id, "mode", c.mode(), "role", c.helloRole(), "modules", []any{}}
 }
 
 // protocol returns the version of RESP.

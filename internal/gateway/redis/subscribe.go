@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/sentinel"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
@@ -60,7 +61,7 @@ const recheckInterval = time.Second
 func (c *conn) listen() {
 	ctx, end := context.WithCancelCause(c.ctx)
 	l := &listener{
-		Subscriber: c.cfg.Hub.NewSubscriber(end), writeLock: make(chan struct{}, 1), end: end, ended: make(chan struct{}),
+		Subscriber: c.hubAt(c.port).NewSubscriber(end), writeLock: make(chan struct{}, 1), end: end, ended: make(chan struct{}),
 		channels: map[string]subscription{}, patterns: map[string]subscription{}, sources: map[source]int{},
 	}
 	l.writeLock <- struct{}{}
@@ -240,6 +241,9 @@ func subscribe(c *call) any {
 		}
 		defer from.feed.release()
 		sources[i] = from
+	}
+	if slices.ContainsFunc(names, func(name []byte) bool { return sentinel.WantsEvents(c.port, name, patterns) }) {
+		c.viewBy(c.watcher.Watch) // some libraries subscribe at all Sentinels, and ask only one
 	}
 	if c.listener == nil {
 		c.listen()

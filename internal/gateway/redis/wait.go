@@ -59,18 +59,47 @@ const (
 	waitMost         = time.Minute
 )
 
-// wait answers how many replicas have all that this connection has written, besides one, since Redis does not count its
-// primary. It waits until there are as many as the client wants.
+// wait serves WAIT.
 func wait(c *call) any {
-	want, ok := engine.Integer(c.args[1])
-	limit, ok2 := engine.Integer(c.args[2])
+	replicas, refused := c.awaitReplicas(c.args[1], c.args[2])
+	if refused != "" {
+		return refused
+	}
+	return replicas
+}
+
+// waitAOF serves WAITAOF. A replica acknowledges a write only after it has synced it, so the numbers are those of WAIT. The first of
+// them stands for the copy that WAIT does not count.
+func waitAOF(c *call) any {
+	local, ok := engine.Integer(c.args[1])
+	if !ok {
+		return errNotAnInteger
+	}
+	if local < 0 || local > 1 {
+		return engine.Error("ERR value is out of range, value must between 0 and 1")
+	}
+	if want, ok := engine.Integer(c.args[2]); !ok || want < 0 {
+		return engine.Error("ERR value is out of range, must be positive")
+	}
+	replicas, refused := c.awaitReplicas(c.args[2], c.args[3])
+	if refused != "" {
+		return refused
+	}
+	return []any{1, replicas}
+}
+
+// awaitReplicas returns how many replicas have all that this connection has written, besides one, since Redis does not count its
+// primary. It waits until there are as many as the client wants.
+func (c *call) awaitReplicas(wanted, milliseconds []byte) (int, engine.Error) {
+	want, ok := engine.Integer(wanted)
+	limit, ok2 := engine.Integer(milliseconds)
 	switch {
 	case !ok:
-		return errNotAnInteger
+		return 0, errNotAnInteger
 	case !ok2:
-		return engine.Error("ERR timeout is not an integer or out of range")
+		return 0, "ERR timeout is not an integer or out of range"
 	case limit < 0:
-		return engine.Error("ERR timeout is negative")
+		return 0, "ERR timeout is negative"
 	}
 	timeout := min(time.Duration(min(limit, int64(waitMost/time.Millisecond)))*time.Millisecond, waitMost)
 	if limit == 0 {
@@ -83,7 +112,7 @@ func wait(c *call) any {
 		count := c.countReplicas(ctx, int(min(want, 1<<20))+1)
 		if int64(count-1) >= want || ctx.Err() != nil || c.stopping.Err() != nil {
 			c.writes.least = 0
-			return max(count-1, 0)
+			return max(count-1, 0), ""
 		}
 		select {
 		case <-ctx.Done():
@@ -127,6 +156,9 @@ func (c *call) copies(ctx context.Context, w written) int {
 	var asked sync.WaitGroup
 	var count atomic.Int64
 	for _, s := range t.Slots(t.VnodeOf(ns, w.key), ns.N) {
+		if !c.cfg.Alive(s.Read) { // a hung replica would delay the next question to those that only lag
+			continue
+		}
 		asked.Go(func() {
 			v, err := c.db().Get(ctx, w.key, client.Namespace(w.namespace), clientopt.Raw(), client.FromReplica(fmt.Sprintf("#%d", s.Read)))
 			if (err == nil || errors.Is(err, client.ErrNotFound)) && v.Receipt.Version.Compare(w.version) >= 0 {

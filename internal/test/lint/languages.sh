@@ -28,10 +28,11 @@ if ! cmp -s "$out/client/javascript/kvasir.d.mts" client/javascript/kvasir.d.mts
 fi
 
 jobs=internal/test/bench/peers/testdata
-rubocop --cache false --disable-pending-cops --format emacs $jobs/*.rb
-phpcs --standard=PSR12 $jobs/*.php
+sentinel=internal/test/sentinelmode/testdata
+rubocop --cache false --disable-pending-cops --format emacs $jobs/*.rb $sentinel/*.rb
+phpcs --standard=PSR12 $jobs/*.php $sentinel/*.php
 
-flake8 --max-line-length 150 client/python internal/gateway/httpkv/testdata $jobs/*.py
+flake8 --max-line-length 150 client/python internal/gateway/httpkv/testdata $jobs/*.py $sentinel/*.py
 mypy --strict --python-version 3.9 --cache-dir /dev/null --no-error-summary client/python internal/gateway/httpkv/testdata
 
 javac -Xlint:all -Werror --release 17 -J-XX:TieredStopAtLevel=1 -d "$out" client/java/*.java

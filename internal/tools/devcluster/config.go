@@ -30,6 +30,8 @@ type nodeConfig struct {
 	AdminListen   string   `yaml:"admin_listen"`
 	GossipListen  string   `yaml:"gossip_listen"`
 	RedisListen   string   `yaml:"redis_listen,omitempty"`
+	SentinelPort  int      `yaml:"redis_sentinel_port,omitempty"`
+	ReplicaPort   int      `yaml:"redis_replica_port,omitempty"`
 	HTTPListen    string   `yaml:"http_listen,omitempty"`
 	// Advertise and AdminAdvertise are the addresses for others, if the node listens at different ones.
 	Advertise      string  `yaml:"advertise,omitempty"`
@@ -181,6 +183,7 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 	c := nodeConfig{
 		Name: m.Name, Zone: m.Zone, Region: st.Settings.regionOf(m), Role: role, DataDir: dataDir(dir, m.Name), Orchestrators: orchestrators,
 		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.gatewayAddr(redisPort), HTTPListen: m.gatewayAddr(httpPort),
+		SentinelPort: m.gatewayPort(sentinelPort), ReplicaPort: m.gatewayPort(replicaPort),
 		CPULimit: st.Settings.allowance(runtime.NumCPU()), TLS: s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
 	}
 	if s.insecure {

@@ -75,7 +75,9 @@ type Status struct {
 	// RedisAddr and HTTPAddr are those for clients of Redis and of HTTP. Orchestrators have none.
 	RedisAddr string `json:"redis_addr,omitempty"`
 	HTTPAddr  string `json:"http_addr,omitempty"`
-	// Secure is set if both have TLS.
+	// SentinelAddr is the one for Redis clients in Sentinel mode.
+	SentinelAddr string `json:"sentinel_addr,omitempty"`
+	// Secure is set if the ports have TLS.
 	Secure bool `json:"secure,omitempty"`
 	// Removed is set if the cluster has removed the node. It is then no longer started with the others.
 	Removed bool `json:"removed,omitempty"`
@@ -248,7 +250,7 @@ func (c *Cluster) Status() ([]Status, error) {
 		s := Status{
 			Name: p.Name, Role: p.Role, State: p.state(), PID: p.PID, Zone: p.Zone,
 			ClientAddr: p.clientAddr(), AdminAddr: p.adminAddr(), RedisAddr: p.gatewayAddr(redisPort), HTTPAddr: p.gatewayAddr(httpPort),
-			Secure: st.Settings.Secure, Removed: p.Removed,
+			SentinelAddr: p.gatewayAddr(sentinelPort), Secure: st.Settings.Secure, Removed: p.Removed,
 		}
 		if s.State == Stopped {
 			s.PID = 0

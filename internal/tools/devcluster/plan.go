@@ -176,15 +176,26 @@ const portsPerNode = 3
 const (
 	redisPort = 4
 	httpPort  = 5
+	// A node also starts if another program has one of these two ports, so they are not among its listeners.
+	sentinelPort = 6
+	replicaPort  = 7
 )
 
 func (m member) clientAddr() string { return address(m.Port) }
 func (m member) adminAddr() string  { return address(m.Port + 1) }
 func (m member) gossipAddr() string { return address(m.Port + 2) }
 
-// gatewayAddr is for redisPort and httpPort. It only exists for nodes, and not above the last port that there is.
-func (m member) gatewayAddr(distance int) string {
+// gatewayPort returns the port at one of those distances, or 0. It only exists for nodes, and not above the last port that there is.
+func (m member) gatewayPort(distance int) int {
 	if m.Role == RoleOrchestrator || m.Port+distance > 65535 {
+		return 0
+	}
+	return m.Port + distance
+}
+
+// gatewayAddr returns the address of gatewayPort, or "".
+func (m member) gatewayAddr(distance int) string {
+	if m.gatewayPort(distance) == 0 {
 		return ""
 	}
 	return address(m.Port + distance)

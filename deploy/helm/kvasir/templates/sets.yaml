@@ -152,6 +152,12 @@ spec:
             - {name: KVNODE_ADVERTISE, value: "{{ $host }}:7400"}
             - {name: KVNODE_ADMIN_ADVERTISE, value: "{{ $host }}:7401"}
             - {name: KVNODE_GOSSIP_ADVERTISE, value: "{{ $host }}:7402"}
+            # Not in the file, where an older image would refuse them.
+            {{- range $key, $number := dict "redis_sentinel_port" 7406 "redis_replica_port" 7407 }}
+            {{- if not (hasKey $set.settings $key) }}
+            - {name: KVNODE_{{ upper $key }}, value: {{ quote $number }}}
+            {{- end }}
+            {{- end }}
             {{- if $zones }}
             - {name: KVNODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- end }}
@@ -178,6 +184,8 @@ spec:
             {{- if $isNode }}
             - {name: redis, containerPort: 7404}
             - {name: http, containerPort: 7405}
+            - {name: redis-sentinel, containerPort: 7406}
+            - {name: redis-replica, containerPort: 7407}
             {{- end }}
           resources:
             requests: {cpu: {{ quote $set.cpu }}, memory: {{ $set.memory }}}

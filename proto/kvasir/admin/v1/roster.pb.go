@@ -78,10 +78,13 @@ func (x *DescribePortRequest) GetKill() []int64 {
 type DescribePortResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty if the node has no such port, or is stopping.
-	Address       string         `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Clients       []*RedisClient `protobuf:"bytes,2,rep,name=clients,proto3" json:"clients,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Address string         `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Clients []*RedisClient `protobuf:"bytes,2,rep,name=clients,proto3" json:"clients,omitempty"`
+	// The ports that report the roles of a Sentinel and of a replica. Each is empty if the node lacks it, or is stopping.
+	SentinelAddress string `protobuf:"bytes,3,opt,name=sentinel_address,json=sentinelAddress,proto3" json:"sentinel_address,omitempty"`
+	ReplicaAddress  string `protobuf:"bytes,4,opt,name=replica_address,json=replicaAddress,proto3" json:"replica_address,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *DescribePortResponse) Reset() {
@@ -126,6 +129,20 @@ func (x *DescribePortResponse) GetClients() []*RedisClient {
 		return x.Clients
 	}
 	return nil
+}
+
+func (x *DescribePortResponse) GetSentinelAddress() string {
+	if x != nil {
+		return x.SentinelAddress
+	}
+	return ""
+}
+
+func (x *DescribePortResponse) GetReplicaAddress() string {
+	if x != nil {
+		return x.ReplicaAddress
+	}
+	return ""
 }
 
 type RedisClient struct {
@@ -386,10 +403,12 @@ const file_kvasir_admin_v1_roster_proto_rawDesc = "" +
 	"\x1ckvasir/admin/v1/roster.proto\x12\x0fkvasir.admin.v1\"=\n" +
 	"\x13DescribePortRequest\x12\x12\n" +
 	"\x04list\x18\x01 \x01(\bR\x04list\x12\x12\n" +
-	"\x04kill\x18\x02 \x03(\x03R\x04kill\"h\n" +
+	"\x04kill\x18\x02 \x03(\x03R\x04kill\"\xbc\x01\n" +
 	"\x14DescribePortResponse\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x126\n" +
-	"\aclients\x18\x02 \x03(\v2\x1c.kvasir.admin.v1.RedisClientR\aclients\"\xba\x06\n" +
+	"\aclients\x18\x02 \x03(\v2\x1c.kvasir.admin.v1.RedisClientR\aclients\x12)\n" +
+	"\x10sentinel_address\x18\x03 \x01(\tR\x0fsentinelAddress\x12'\n" +
+	"\x0freplica_address\x18\x04 \x01(\tR\x0ereplicaAddress\"\xba\x06\n" +
 	"\vRedisClient\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12#\n" +
