@@ -29,6 +29,7 @@ const (
 	Reports     Feature = "reports"
 	Snapshots   Feature = "snapshots"
 	Flushes     Feature = "flushes"
+	Fields      Feature = "fields"
 )
 
 // entry is a feature in the draw.
@@ -63,6 +64,7 @@ func entries() []entry {
 		{feature: Reports, percent: 15},
 		{feature: Snapshots, percent: 60, operate: (*run).readWholeStates, every: 5 * time.Second},
 		{feature: Flushes, percent: 35},
+		{feature: Fields, percent: 35},
 	}
 }
 

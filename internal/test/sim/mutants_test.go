@@ -22,7 +22,7 @@ import (
 // those of make sim. Some bugs need a situation that is rare among all faults.
 type plantedBug struct{ name, what, faults string }
 
-var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, snapshotBugs, conversionBugs, promotionBugs, evictionBugs, flushBugs)
+var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, snapshotBugs, conversionBugs, promotionBugs, evictionBugs, flushBugs, fieldBugs)
 
 // reachedBy reports whether a seed runs the code that has the bug.
 func (b plantedBug) reachedBy(seed uint64) bool {
@@ -44,6 +44,8 @@ func (b plantedBug) reachedBy(seed uint64) bool {
 		return cfg.Has(sim.Eviction)
 	case slices.Contains(flushBugs, b):
 		return cfg.Has(sim.Flushes)
+	case slices.Contains(fieldBugs, b):
+		return cfg.Has(sim.Fields)
 	}
 	return true
 }
@@ -143,6 +145,11 @@ var flushBugs = []plantedBug{
 	{"recent-rows-counted-twice", "DBSIZE counts a key both in the head and among the stored rows", ""},
 	{"census-of-one-replica", "DBSIZE believes one replica", ""},
 	{"expired-keys-counted", "DBSIZE counts keys that have expired", ""},
+}
+
+var fieldBugs = []plantedBug{
+	{"expired-fields-counted", "HLEN counts expired fields until the sweeper has removed them", ""},
+	{"overwritten-field-expires", "a field that is written without an expiry keeps its old one", ""},
 }
 
 var backupBugs = []plantedBug{

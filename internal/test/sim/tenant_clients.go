@@ -32,6 +32,9 @@ func (t *tenant) startClients(rng *rand.Rand) {
 		t.startFlusher(fork())
 		t.startCounter(fork())
 	}
+	if len(t.sessions()) > 0 {
+		t.startUsher(fork())
+	}
 	if t.purpose != shop {
 		return
 	}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -82,7 +83,22 @@ func (t *tenant) judgeNamespace(where string, at *site, namespace string, s span
 	}
 	t.judgeKeys(where, stateOf(records), s, t.keysWrittenAt(at))
 	t.judgeAccounts(where, stateOf(records), s)
-	return t.judgeLists(at, namespace)
+	return cmp.Or(t.judgeLists(at, namespace), t.judgeSessions(at, namespace, s))
+}
+
+// judgeSessions describes what keeps it from checking the hashes of a namespace, or returns "".
+func (t *tenant) judgeSessions(at *site, namespace string, s span) (problem string) {
+	if ns := at.topology().Namespace(namespace); ns == nil || !ns.HasHeads() {
+		return ""
+	}
+	p := &respProtocol{t: t, namespace: namespace, rng: streamOf(uint64(time.Now().UnixNano()), "sessions")}
+	defer p.close()
+	for _, h := range t.sessions() {
+		if !t.auditSessions(at, p, h, &s) {
+			return fmt.Sprintf("%s in %s of %s cannot be read", h.key, namespace, at.name)
+		}
+	}
+	return ""
 }
 
 // judgeLists describes what keeps it from checking the lists of a namespace, or returns "".
