@@ -47,8 +47,10 @@ func (h sessions) names() (names []string) {
 	return names
 }
 
+const fieldSeparator = ", field "
+
 // ledgerKey is the key under which the ledger has the writes of a field.
-func (h sessions) ledgerKey(field string) string { return h.key + " " + field }
+func (h sessions) ledgerKey(field string) string { return h.key + fieldSeparator + field }
 
 func expiryOfSession(value string) int64 {
 	word, _, _ := strings.Cut(value, " ")

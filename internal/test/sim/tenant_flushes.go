@@ -43,7 +43,10 @@ func (t *tenant) startFlusher(rng *rand.Rand) {
 
 // flush sends FLUSHDB or FLUSHALL. A flush by scan may have deleted some keys before any error.
 func (p *respProtocol) flush(at *site, command string) result {
+	before := p.t.namespace()
+	mayChangeKind := isConverted(at.topology(), p.t.name)
 	_, r := p.do(at, []string{command})
+	r.byScan = !before.IsOnePartition() || mayChangeKind || p.t.namespace().ID != before.ID
 	if r.outcome == Failed {
 		r.outcome, r.fenced = Unknown, true
 	}

@@ -29,6 +29,8 @@ type write struct {
 	outcome     Outcome
 	// fenced is set if the write cannot begin to take effect after it has ended, although its outcome is unknown.
 	fenced bool
+	// byScan is set for a flush that may not be atomic. It spares all fields of a hash that is written meanwhile.
+	byScan bool
 }
 
 // allKeys is the key under which the ledger has flushes.
@@ -61,7 +63,7 @@ func (l *ledger) begin(key, value string) *write {
 func (l *ledger) end(w *write, r result) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w.ended, w.outcome, w.fenced = time.Now(), r.outcome, r.fenced
+	w.ended, w.outcome, w.fenced, w.byScan = time.Now(), r.outcome, r.fenced, r.byScan
 }
 
 func (w *write) isDoneBy(t time.Time) bool { return w.outcome == OK && !w.ended.After(t) }
@@ -76,7 +78,10 @@ func (l *ledger) possible(key string, s span) (values []string) {
 	var replacing *write // the last write that was acknowledged before the span
 	for _, w := range slices.Backward(l.writes[key]) {
 		mayComeLate := w.outcome == Unknown && !w.fenced
-		isFlushed := slices.ContainsFunc(flushes, func(flush *write) bool { return flush.isDoneBy(s.from) && w.precedes(flush) })
+		isFlushed := slices.ContainsFunc(flushes, func(flush *write) bool {
+			maySpare := flush.byScan && strings.Contains(key, fieldSeparator)
+			return flush.isDoneBy(s.from) && w.precedes(flush) && !maySpare
+		})
 		if w.mayBeDoneBy(s.to) && (replacing == nil || mayComeLate) && !isFlushed {
 			values = append(values, w.value)
 		}

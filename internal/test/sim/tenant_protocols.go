@@ -39,9 +39,9 @@ func drawProtocols(rng *rand.Rand) []protocolName {
 // result is what a client knows of a write.
 type result struct {
 	outcome Outcome
-	// fenced is that of write.
-	fenced  bool
-	problem string
+	// fenced and byScan are those of write.
+	fenced, byScan bool
+	problem        string
 }
 
 // protocol is how one client of a tenant talks to a site. The value "" stands for no value.
