@@ -40,6 +40,7 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
   console      what the console costs idle processes, while nobody looks and with all pages open; DURATION=30s
   floors       what operations are made of, alone, and how far above that Kvasir is; DURATION=2s
   redis        the port for clients of Redis with redis-benchmark, beside a Redis with two replicas; DURATION=3s
+  allkeys      DBSIZE, INFO, RANDOMKEY, SCAN and FLUSHDB beside Redis, also after deletions and the loss of a node; KEYS=10000000
   doors        gets and puts by gRPC, the protocol of Redis and HTTP; DURATION=2s
   size         idle nodes, three nodes against nine, and many keys against few; DURATION=10s
   scale        what grows with nodes: plans, topologies, links, the control plane with hundreds of simulated nodes
@@ -101,6 +102,7 @@ floors)
 	KVASIR_FLOORS=${DURATION:-2s} tests TestFloors
 	KVASIR_MOVE_MIB=128 "$GO" test -tags "$TAGS" -count=1 -timeout 30m -v -run '^TestMoveRate$' ./internal/node/handoff ;;
 redis) KVASIR_REDIS_BENCH=${DURATION:-3s} tests TestRedis ;;
+allkeys) internal/test/install.sh redis-server && KVASIR_KEYS=${KEYS:-10000000} tests TestAllKeys ;;
 doors) KVASIR_DOORS=${DURATION:-2s} tests TestDoors ;;
 snapshots)
 	result="$result${RECORDS:+-$RECORDS}"
