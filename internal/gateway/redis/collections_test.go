@@ -80,7 +80,7 @@ func TestBlockingPops(t *testing.T) {
 		for _, tc := range [][3]string{
 			{"brpop a b 0", "lpush b job", "[b job]"}, {"blmove a c left left 0", "lpush a job", "job"}, {"blmpop 0 2 a b left", "rename c b", "[b [job]]"},
 			{"bzpopmin y z 0", "zadd z 1 job", "[z job 1]"}, {"xread block 0 streams s t $ $", "xadd t 1 f v", "[[t [[1-0 [f v]]]]]"},
-			{"xreadgroup group g ann block 0 streams u >", "set u v", "UNBLOCKED the stream key no longer exists"},
+			{"xreadgroup group g ann block 0 streams u >", "set u v", "WRONGTYPE Operation against a key holding the wrong kind of value"},
 		} {
 			worker.send(resp.Encode(strings.Fields(tc[0])...))
 			nodes[1].awaitBlocked(t, 1)

@@ -95,10 +95,11 @@ func bitRange(args words) (first, last, unit int) {
 	if len(args) > 0 {
 		first = integer(args[0])
 	}
+	unit = unitOf(args)
 	if len(args) > 1 {
 		last = integer(args[1])
 	}
-	return first, last, unitOf(args)
+	return first, last, unit
 }
 
 func bitcount(c *call) any {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"math"
 	"slices"
 	"strings"
@@ -114,8 +115,9 @@ func set(c *call) any {
 		switch option := comparisonOption(w[0]); {
 		case s.presenceOption(&w), w.flag("get", &s.old):
 		case option != "":
-			require(s.option == "" || s.option == option, ErrSyntax)
 			w.next()
+			// Redis would ignore the first of two comparisons, and so write although the client has asked not to.
+			require(s.option == "" || (s.option == option && len(w) > 0 && bytes.Equal(s.operand, w[0])), ErrSyntax)
 			s.comparison = comparison{option, w.next()}
 		default:
 			s.expiryOption(&w, "keepttl")
