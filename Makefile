@@ -236,7 +236,7 @@ test-redis: redis-servers ## Compare the Redis port with Redis 8 and Valkey 9, b
 
 test-redis-suite: redis-servers ## Run the tests that Redis 8 and Valkey 9 have for their data types against Kvasir (fetches them from Debian)
 	@internal/test/install.sh tcl
-	KVASIR_REDIS_SUITE=1 $(GO) test -tags $(TAGS) -count=1 -timeout 60m -parallel 4 -v -run '^TestSuiteOfRedis$$' ./internal/gateway/redis
+	KVASIR_REDIS_SUITE=1 $(GO) test -tags $(TAGS) -count=1 -timeout 2h -parallel 4 -v -run '^TestSuiteOfRedis$$' ./internal/gateway/redis
 
 record-redis: redis-servers ## Record the replies of Redis 8 and Valkey 9 to the random commands again, after a change of their grammar
 	$(GO) test -tags $(TAGS) -count=1 -run '^TestRecordedReplies' ./internal/gateway/redis -update

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
@@ -24,19 +25,23 @@ type sentences struct {
 	same            string
 }
 
-// grammarLines returns the lines of the grammar that one of some peers understands, without the names of the peers.
-func grammarLines(t *testing.T, of ...peer) (lines []string) {
-	text, err := os.ReadFile("testdata/datatypes.grammar")
+const grammarFile = "testdata/datatypes.grammar"
+
+// linesFor returns the lines of a file without its comments. A line that begins with the name of a peer and a colon is returned, without
+// these, only if that peer is given.
+func linesFor(t *testing.T, file string, of ...peer) (lines []string) {
+	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for line := range strings.SplitSeq(string(text), "\n") {
-		only, rest, restricted := strings.Cut(line, ": ")
+		only, rest, _ := strings.Cut(line, ": ")
+		named := func(p peer) bool { return p.name == only }
 		switch {
 		case line == "" || line[0] == '#':
-		case !restricted:
+		case !slices.ContainsFunc(peers, named):
 			lines = append(lines, line)
-		case slices.ContainsFunc(of, func(p peer) bool { return p.name == only }):
+		case slices.ContainsFunc(of, named):
 			lines = append(lines, rest)
 		}
 	}
@@ -45,7 +50,7 @@ func grammarLines(t *testing.T, of ...peer) (lines []string) {
 
 // newSentences uses the lines for all peers, and those that are only for the given ones.
 func newSentences(t *testing.T, seed uint64, of ...peer) *sentences {
-	return &sentences{grammar: grammar{rand.New(rand.NewPCG(seed, 2))}, lines: grammarLines(t, of...), padding: []int{0, 60, 300}[seed%3]}
+	return &sentences{grammar: grammar{rand.New(rand.NewPCG(seed, 2))}, lines: linesFor(t, grammarFile, of...), padding: []int{0, 60, 300}[seed%3]}
 }
 
 const keyKinds = "STRING HASH SET LIST ZSET STREAM"
@@ -61,6 +66,10 @@ func (s *sentences) argument(kind string) string {
 			return s.argument("KEY")
 		}
 		return strings.ToLower(kind) + s.one("1 2")
+	case "TIMED":
+		return s.one("timed1 timed1 timed2")
+	case "FIELD":
+		return s.one("a b c d e " + s.argument("WORD"))
 	case "WORD":
 		n := s.IntN(1 + s.IntN(150))
 		return strings.TrimPrefix(strconv.Itoa(n), "7") + strings.Repeat("\xff", n%4*s.padding)
@@ -91,6 +100,9 @@ func (s *sentences) argument(kind string) string {
 	return s.one(cmp.Or(map[string]string{"SECONDS": "1 1 0 0.5 -1", "WIDTH": "u1 u4 u8 i5 i16 u63 i64", "GROUP": "g1 g1 g2", "CONSUMER": "ann bob"}[kind], kind))
 }
 
+// pinnedKeys are never replaced by a mistake: under another key, the replies to their commands would depend on chance.
+var pinnedKeys = []string{"once", "jobs", "timed1", "timed2"}
+
 var repeated, optional = regexp.MustCompile(`\{[^{}]*\}`), regexp.MustCompile(`\[[^\[\]]*\]`)
 
 func (s *sentences) command() (args []string) {
@@ -104,7 +116,7 @@ func (s *sentences) command() (args []string) {
 	}
 	switch mistake := s.IntN(40); {
 	case mistake == 0:
-		if at := 1 + s.IntN(len(args)-1); args[at] != "once" { // another stream would choose IDs by the clock
+		if at := 1 + s.IntN(len(args)-1); !slices.Contains(pinnedKeys, args[at]) {
 			args[at] = "oops"
 		}
 	case mistake == 1:
@@ -128,16 +140,16 @@ func (s *sentences) wrap(args []string, scripts bool) [][]string {
 
 // notInGrammar has the commands that the grammar lacks, with the reasons.
 var notInGrammar = map[string]string{
-	"msetnx":        "the grammar of strings has it",
-	"memory object": "they tell how a value is stored, which differs: see TestSizesAndEncodings",
-	"dump restore":  "the payloads differ: see TestDumpBesideRedis",
-	"checkpoint":    "only Kvasir has it",
+	"msetnx":                           "the grammar of strings has it",
+	"memory object":                    "they tell how a value is stored, which differs: see TestSizesAndEncodings",
+	"dump restore":                     "the payloads differ: see TestDumpBesideRedis",
+	"checkpoint hshiftexpiry hreplace": "only Kvasir has them",
 	"xnack lmovem blmovem sunioncard sdiffcard": "they are newer than Redis 8.6: the tests of the engine have them",
 }
 
 func TestTheGrammarHasAllDatatypeCommands(t *testing.T) {
 	var known []string
-	for _, line := range grammarLines(t, peers...) {
+	for _, line := range linesFor(t, grammarFile, peers...) {
 		known = append(known, strings.Split(strings.Fields(line)[0], "|")...)
 	}
 	for commands := range notInGrammar {
@@ -164,11 +176,15 @@ func datatypesConversation(t *testing.T, p peer, seed uint64) *conversation {
 	return c
 }
 
+// needsDatabase0 has the commands that are not sent with the rule tag. The patterns of SORT name more keys than a transaction can have, and
+// only database 0 has other numbered databases beside it.
+var needsDatabase0 = regexp.MustCompile(`^(sort.*\*|move|swapdb|copy .* db )`)
+
 func (s *sentences) pipeline(p peer, onePartition bool) (steps []step) {
 	for range 1 + s.IntN(2)*s.IntN(30) {
 		args := s.command()
-		if !onePartition && strings.HasPrefix(args[0], "sort") && strings.Contains(strings.Join(args, " "), "*") {
-			continue // its patterns name more keys than a transaction can have
+		if !onePartition && needsDatabase0.MatchString(strings.Join(args, " ")) {
+			continue
 		}
 		wrapped := s.wrap(args, onePartition)
 		if !p.gets(args) || !p.gets(wrapped[0]) {
@@ -183,8 +199,8 @@ func (s *sentences) pipeline(p peer, onePartition bool) (steps []step) {
 
 // datatypesCluster returns the connection for each seed.
 func datatypesCluster(t *testing.T) func(seed uint64) *talk {
-	c := startCluster(t, 3)
-	together, apart := c.partitioned(t, "none"), c.partitioned(t, "tag")
+	c := redisServer(t, 3)
+	together, apart := topology.Convert(c.gateways, func(gateway string) *talk { return dial(t, gateway) }), c.partitioned(t, "tag")
 	return func(seed uint64) *talk {
 		if partitionedByTag(seed) {
 			return apart[seed%3]

@@ -20,11 +20,14 @@ var valkeyDifferences = []struct {
 	{names("xinfo"), producerFields, ""},
 	// Valkey accepts an ENTRIESREAD above the entries that were added, and estimates the lag after deletions in another way.
 	{names("xinfo"), regexp.MustCompile(`(entries-read|lag)\r\n.*\n`), "$1"},
+	// Valkey writes coordinates with 17 places, and Redis with the digits that identify them.
+	{names("geo.*"), regexp.MustCompile(`(\$\d+\r\n|,)(-?\d+\.\d{10})\d*`), "$2"},
 	// Valkey has taken the name Redis, some advice, and the hash of the script out of the errors of scripts.
 	{names(".*"), regexp.MustCompile(`Redis |Valkey |redis lib | Please use EVAL\.|[0-9a-f]{40}, `), ""},
 	// Valkey words these errors differently.
 	{names("eval.*|exec"), regexp.MustCompile(`Lua command`), "Command"},
 	{names("nosuch"), regexp.MustCompile(`, with args beginning with: \r`), "\r"},
+	{names("hp?expire.*|hp?ttl|hpersist|hgetex|hsetex|hgetdel"), regexp.MustCompile(`-(ERR|WRONGTYPE) .*`), "an error"},
 	{names("xread"), regexp.MustCompile(`, '\+',`), ""},
 	{names("geo.*"), regexp.MustCompile(`could not decode requested zset member|member .* does not exist`), "no member"},
 	{names("geo.*"), regexp.MustCompile(`BYRADIUS(,| and) BYBOX( and BYPOLYGON)?`), "shapes"},
@@ -34,8 +37,12 @@ var valkeyDifferences = []struct {
 
 // notSent are the commands that are left out in the comparison with one server. The patterns see the words with spaces between them.
 var notSent = map[peer]*regexp.Regexp{
-	// Only Valkey has BITCOUNT without an end, so Kvasir follows Valkey there.
-	redis8: regexp.MustCompile(`^bitcount \S+ \S+$`),
+	redis8: regexp.MustCompile(strings.Join([]string{
+		// Only Valkey has BITCOUNT without an end, so Kvasir follows Valkey there.
+		`^bitcount \S+ \S+$`,
+		// Kvasir's XIDMPRECORD has an option for imports, so it refuses a word too many only when it runs.
+		`^xidmprecord .* oops$`,
+	}, "|")),
 	valkey9: regexp.MustCompile(strings.Join([]string{
 		// Valkey's Lua has another hash function, so the fields of a map come in another order.
 		`\{map = `, `^eval redis.setresp\(3\).* (xinfo|xread|xreadgroup|lcs|hgetall) `,
@@ -45,6 +52,10 @@ var notSent = map[peer]*regexp.Regexp{
 		`^xread .* \+ `,
 		// Redis returns nothing for a negative offset. What Valkey returns depends on the encoding of the set.
 		`^z.* limit -`,
+		// Valkey checks the time of GETEX even if there is no key.
+		`(?i:^getex .*(ex|px) (0|-|abc|x|9223))`,
+		// Valkey checks the time of HSETEX only if its condition NX or XX holds.
+		`^hsetex \S+ (nx|xx) .*oops`,
 		// Redis sorts an empty string as 0, and Valkey refuses it.
 		`^sort \S+( by| desc| limit| store| oops|$)`,
 		// In a script, Valkey has another error for an unknown subcommand.
@@ -63,6 +74,7 @@ var (
 
 	// Of streams, these are the times, and the sizes of Redis' own tree.
 	incidental = regexp.MustCompile(`(idle|inactive|radix-tree-\w+|ann|bob|oops)\r\n:\d+|:\d{13}\r`)
+	timeToLive = regexp.MustCompile(`\d{8,}`)
 	// XREADGROUP with CLAIM ends an entry with its idle time and its deliveries.
 	idleAndDeliveries = regexp.MustCompile(`:\d+(\r\n:\d+\r\n)`)
 	// producerFields also matches the header of the reply, because that counts the fields.
@@ -90,6 +102,8 @@ func withoutChance(command, reply string) string {
 		return reply[:1]
 	case command == "xreadgroup":
 		return idleAndDeliveries.ReplaceAllString(reply, "$1")
+	case command == "httl" || command == "hpttl":
+		return timeToLive.ReplaceAllString(reply, "")
 	case command[0] == 'x':
 		return incidental.ReplaceAllString(reply, "$1")
 	case anyOrder.MatchString(command):

@@ -8,17 +8,13 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"os"
-	"os/exec"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/test/harness/await"
-	"github.com/kvasirdb/kvasir/internal/test/harness/loopback"
 	"github.com/kvasirdb/kvasir/internal/test/harness/resp"
 )
 
@@ -51,23 +47,8 @@ func (p peer) program(t *testing.T) string {
 // start returns a connection to a server that runs until the test ends.
 func (p peer) start(t *testing.T) *talk {
 	t.Helper()
-	address := loopback.Addresses(t, 1)[0]
-	host, port, _ := net.SplitHostPort(address)
 	// The fields of a hash keep their order only in a listpack.
-	cmd := exec.Command(p.program(t), "--port", port, "--bind", host, "--save", "", "--dir", t.TempDir(), "--hash-max-listpack-value", "100000")
-	cmd.Env = append(os.Environ(), "LC_ALL=C") // scripts compare strings by the locale
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	})
-	await.Until(t, p.name+"-server listens", func() bool {
-		conn, err := net.Dial("tcp", address)
-		return err == nil && conn.Close() == nil
-	})
-	return dial(t, address)
+	return dial(t, resp.StartServer(t, p.program(t), "--hash-max-listpack-value", "100000"))
 }
 
 // step is a command that is sent, with the reply of the peer.
