@@ -179,15 +179,19 @@ func (c *Census) Latest() (latest hlc.Timestamp) {
 }
 
 // Pick returns a block within some ranges of whole sections, and about how many live keys these ranges have. The more keys a block has, the
-// more random numbers choose it.
-func (c *Census) Pick(ranges []partition.KeyRange, nowMillis int64, random uint64) (_ partition.KeyRange, keys int) {
-	now := nowMillis / TickMillis
-	for b := range c.blocksIn(ranges) {
-		keys += b.mayBeLive(now)
+// more random numbers choose it. The keys in without do not count; they must be live, and in order.
+func (c *Census) Pick(ranges []partition.KeyRange, nowMillis int64, without [][]byte, random uint64) (_ partition.KeyRange, keys int) {
+	weigh := func(b *block, end []byte) int {
+		from, _ := slices.BinarySearchFunc(without, b.start, bytes.Compare)
+		to, _ := slices.BinarySearchFunc(without, end, bytes.Compare)
+		return max(b.mayBeLive(nowMillis/TickMillis)-(to-from), 0)
+	}
+	for b, end := range c.blocksIn(ranges) {
+		keys += weigh(b, end)
 	}
 	skipped := int(random % uint64(max(keys, 1)))
 	for b, end := range c.blocksIn(ranges) {
-		if skipped -= b.mayBeLive(now); skipped < 0 {
+		if skipped -= weigh(b, end); skipped < 0 {
 			return partition.KeyRange{Start: b.start, End: end}, keys
 		}
 	}

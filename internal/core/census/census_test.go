@@ -135,7 +135,7 @@ func (r *replica) checkAtRest(t *rapid.T) {
 	all := []partition.KeyRange{{End: bounds[len(bounds)-1]}}
 	found := map[string]bool{}
 	for random := range uint64(len(r.rows)) {
-		block, _ := r.Pick(all, r.now, random)
+		block, _ := r.Pick(all, r.now, nil, random)
 		rows := r.within(block)
 		if len(rows) > 2*BlockRecords {
 			t.Fatalf("a block has %d records", len(rows))

@@ -60,11 +60,15 @@ func TestCommandsOnAllKeysReadFewRows(t *testing.T) {
 		fill()
 		check("keys", map[string]int{"dbsize": few, "info keyspace": few, "randomkey": block, "scan 0": few, "scan 12345": few})
 		check("keys", map[string]int{"flushdb": few})
-		check("flushed keys", map[string]int{"dbsize": few, "randomkey": few, "scan 0": few, "keys *": few})
+		// The rows that the head has carried, such as those of the last MSET, have become tombstones.
+		check("flushed keys", map[string]int{"dbsize": few, "randomkey": few, "scan 0": block, "keys *": block})
 		r.plays("dbsize = 0", "randomkey = <nil>", "scan 0 = [0 []]")
 
 		fill()
 		r.inChunks("del", keys[:size-1])
+		for range 20 { // before, while and after the last deletions are stored
+			check("keys that were just deleted", map[string]int{"randomkey": block})
+		}
 		check("deleted keys", map[string]int{"dbsize": few, "info keyspace": few, "randomkey": block, "scan 0": page})
 		r.plays("dbsize = 1", "randomkey = "+keys[size-1])
 		if found := r.scanAll(); !slices.Equal(found, keys[size-1:]) {

@@ -61,7 +61,7 @@ type Config struct {
 	// Stored returns the encoded record that this node's replica has of a key. May be nil.
 	Stored func(namespace, vnode uint32, key []byte) ([]byte, error)
 	// Sample is storage.Censuses.Sample. May be nil.
-	Sample func(storage.Place, []partition.KeyRange, int64) (key []byte, keys int)
+	Sample func(storage.Place, []partition.KeyRange, int64, [][]byte) (key []byte, keys int)
 	// PartitionFull is as in replica.Config.
 	PartitionFull func(p storage.Place, partition []byte) bool
 	// Interpret runs the programs of Run, also those that other nodes pass on. May be nil.

@@ -168,7 +168,7 @@ func isSameTally(a, b *replicav1.Tally) bool {
 	return bytes.Equal(a.Start, b.Start) && a.Keys == b.Keys && a.Digest == b.Digest
 }
 
-// sampleTries is how many keys of its own replica a program tries. They are wrong if the head has deleted them, or the replica is stale.
+// sampleTries is how many keys of its own replica a program tries. They are wrong if the replica is stale.
 const sampleTries = 16
 
 // Sample returns a random key with a value from some ranges of whole sections. It returns nil if it has found none, which proves nothing.
@@ -181,11 +181,18 @@ func (tx *Tx) Sample(ranges []partition.KeyRange) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	var deleted [][]byte
+	for _, row := range recent {
+		if !row.HasValue {
+			deleted = append(deleted, row.Key)
+		}
+	}
+	slices.SortFunc(deleted, bytes.Compare)
 	recent = slices.DeleteFunc(recent, func(row census.Row) bool {
 		return !row.HasValue || !slices.ContainsFunc(ranges, func(r partition.KeyRange) bool { return r.Has(row.Key) })
 	})
 	for range sampleTries {
-		key, stored := tx.c.cfg.Sample(storage.Place{Namespace: tx.namespace.ID, Vnode: rows.prepare.vnode}, ranges, rows.nowMillis())
+		key, stored := tx.c.cfg.Sample(storage.Place{Namespace: tx.namespace.ID, Vnode: rows.prepare.vnode}, ranges, rows.nowMillis(), deleted)
 		if stored == 0 || rand.IntN(stored+len(recent)) < len(recent) {
 			break
 		}

@@ -148,17 +148,9 @@ func (z *Censuses) Tallies(p Place, nowMillis int64, without [][]byte) (_ []cens
 }
 
 // Sample returns a random key with a value from some ranges of whole sections, and about how many there are. The key is nil if it has found none.
-func (z *Censuses) Sample(p Place, ranges []partition.KeyRange, nowMillis int64) (sample []byte, keys int) {
-	c := z.of(p)
-	if c == nil {
-		return nil, 0
-	}
-	var block partition.KeyRange
-	c.mu.Lock()
-	if c.mu.census != nil {
-		block, keys = c.mu.census.Pick(ranges, nowMillis, rand.Uint64())
-	}
-	c.mu.Unlock()
+// It leaves out the keys in without, which must be in order.
+func (z *Censuses) Sample(p Place, ranges []partition.KeyRange, nowMillis int64, without [][]byte) (sample []byte, keys int) {
+	block, keys := z.pick(p, ranges, nowMillis, without)
 	if keys == 0 {
 		return nil, 0
 	}
@@ -166,7 +158,8 @@ func (z *Censuses) Sample(p Place, ranges []partition.KeyRange, nowMillis int64)
 	// After an error, any key that was found will do.
 	_ = z.store.ScanRange(Range{Place: p, Start: block.Start, End: block.End, Unsynced: true}, func(key, encoded []byte) bool {
 		rec, err := record.Decode(encoded)
-		if err == nil && rec.IsLive(nowMillis) {
+		_, isLeftOut := slices.BinarySearchFunc(without, key, bytes.Compare)
+		if err == nil && rec.IsLive(nowMillis) && !isLeftOut {
 			live++
 			if rand.IntN(live) == 0 {
 				sample = append(sample[:0], key...)
@@ -176,6 +169,26 @@ func (z *Censuses) Sample(p Place, ranges []partition.KeyRange, nowMillis int64)
 		return sample == nil || readBytes < maxSampledBytes
 	})
 	return sample, keys
+}
+
+// pick is census.Census.Pick for a place. The keys in without need not be live.
+func (z *Censuses) pick(p Place, ranges []partition.KeyRange, nowMillis int64, without [][]byte) (_ partition.KeyRange, keys int) {
+	c := z.of(p)
+	if c == nil {
+		return partition.KeyRange{}, 0
+	}
+	z.changing.Lock()
+	defer z.changing.Unlock()
+	without = slices.DeleteFunc(slices.Clone(without), func(key []byte) bool {
+		was, err := z.store.replaced(p, appendRecordKey(nil, p.Namespace, p.Vnode, key))
+		return err != nil || !was.row(key).HasValue
+	})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.census == nil {
+		return partition.KeyRange{}, 0
+	}
+	return c.mu.census.Pick(ranges, nowMillis, without, rand.Uint64())
 }
 
 // maxSampledBytes bounds the values that Sample reads for a choice.

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"math"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
@@ -23,9 +24,9 @@ func (c *call) in(db database.Number) *call {
 const errNoDatabase = "ERR DB index is out of range"
 
 // databaseIn returns the database that a word names. For the number of the program's own database, that is the same value.
-func (c *call) databaseIn(word []byte, notANumber string) database.Number {
+func (c *call) databaseIn(word []byte) database.Number {
 	n, ok := Integer(word)
-	require(ok, notANumber)
+	require(ok, ErrNotAnInteger)
 	require(0 <= n && n < database.Count, errNoDatabase)
 	own := c.program.Database
 	require(own != database.Verbatim, "ERR this client names keys as they are stored: use RENAME or COPY with the prefix of the database")
@@ -64,7 +65,7 @@ func otherKeys(cmd *Command, args [][]byte) [][]byte {
 const errSameKey = "ERR source and destination objects are the same"
 
 func move(c *call) any {
-	key, target := c.args[1], c.in(c.databaseIn(c.args[2], ErrNotAnInteger))
+	key, target := c.args[1], c.in(c.databaseIn(c.args[2]))
 	require(target != c, errSameKey)
 	row := c.get(key)
 	if row.Value == nil || target.exists(key) {
@@ -79,7 +80,7 @@ func copyKey(c *call) any {
 	from, to, target, replaces := c.args[1], c.args[2], c, false
 	for w := words(c.args[3:]); len(w) > 0; {
 		if w.has("db", 1) {
-			target = c.in(c.databaseIn(w.next(), ErrNotAnInteger))
+			target = c.in(c.databaseIn(w.next()))
 		} else {
 			require(w.flag("replace", &replaces), ErrSyntax)
 		}
@@ -95,7 +96,10 @@ func copyKey(c *call) any {
 
 // swapdb moves each key of both databases. Their names are in the stored keys, which all other clients see, so there is no quicker way.
 func swapdb(c *call) any {
-	first, second := c.in(c.databaseIn(c.args[1], "ERR invalid first DB index")), c.in(c.databaseIn(c.args[2], "ERR invalid second DB index"))
+	for i, which := range []string{"first", "second"} { // Redis reads both numbers before it checks their range
+		integerIn(c.args[1+i], math.MinInt32, math.MaxInt32, "ERR invalid "+which+" DB index")
+	}
+	first, second := c.in(c.databaseIn(c.args[1])), c.in(c.databaseIn(c.args[2]))
 	require(OnePartition(c.Rule), "ERR SWAPDB needs a namespace that is one partition")
 	if first.space.Database == second.space.Database {
 		return OK
