@@ -64,7 +64,7 @@ func (a *alone) Serve(*engine.Command, [][]byte) any { return engine.OK }
 
 func (a *alone) execute(t *testing.T, p *engine.Program) string {
 	rule, _ := partition.Parse("none")
-	r, err := engine.Execute(t.Context(), p, a, &engine.Env{Rule: rule, MaxValueBytes: 1 << 20, Limits: engine.Limits{Bytes: engine.SmallBytes, Time: time.Hour, ScriptTime: time.Hour}, Scripts: a, Cursors: &engine.Cursors{}, Session: a})
+	r, err := engine.Execute(t.Context(), p, a, &engine.Env{Rule: rule, Versions: script.Versions{Redis: comparedVersion}, MaxValueBytes: 1 << 20, Limits: engine.Limits{Bytes: engine.SmallBytes, Time: time.Hour, ScriptTime: time.Hour}, Scripts: a, Cursors: &engine.Cursors{}, Session: a})
 	if err != nil {
 		t.Errorf("%q: %v", p.Commands, err)
 	}

@@ -197,9 +197,13 @@ func (s *sentences) pipeline(p peer, onePartition bool) (steps []step) {
 	return steps
 }
 
+// comparedVersion is that of the Redis whose replies Kvasir is compared with.
+const comparedVersion = "8.6.0"
+
 // datatypesCluster returns the connection for each seed.
 func datatypesCluster(t *testing.T) func(seed uint64) *talk {
 	c := redisServer(t, 3)
+	c.set(t, map[string]string{topology.KeyRedisVersion: comparedVersion})
 	together, apart := topology.Convert(c.gateways, func(gateway string) *talk { return dial(t, gateway) }), c.partitioned(t, "tag")
 	return func(seed uint64) *talk {
 		if partitionedByTag(seed) {

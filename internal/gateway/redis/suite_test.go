@@ -50,7 +50,7 @@ func runUnit(t *testing.T, p peer, unit string) {
 		t.Fatal(err)
 	}
 	c := redisServer(t, 1)
-	c.set(t, map[string]string{"max_value_bytes": "4MiB"})
+	c.set(t, map[string]string{"max_value_bytes": "4MiB", "redis.version": comparedVersion})
 	if _, err := c.control.DropNamespace(t.Context(), &adminv1.DropNamespaceRequest{Name: "1"}); err != nil { // it would be database 1
 		t.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/redis/waiting"
 )
@@ -233,4 +234,12 @@ func orNull[T any](reply T, known bool) any {
 		return nil
 	}
 	return reply
+}
+
+// requireUpgrade refuses a feature whose data the nodes of the previous release would misread or drop.
+func (c *call) requireUpgrade(feature string) {
+	if c.Version < topology.VersionRedis8 {
+		refuse("ERR %s needs cluster version %d, and the cluster has version %d: finish the upgrade (kvctl cluster status shows what is missing)",
+			feature, topology.VersionRedis8, c.Version)
+	}
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"math"
 
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 )
@@ -33,9 +32,7 @@ func (c *call) databaseIn(word []byte) database.Number {
 	if int(n) == own.Index() && !c.program.IsAway {
 		return own
 	}
-	if c.Version < topology.VersionRedis8 {
-		refuse("ERR commands that use two databases need cluster version %d: finish the upgrade", topology.VersionRedis8)
-	}
+	c.requireUpgrade("a command that uses two databases")
 	if c.program.IsAway || !c.HasDatabase(c.Namespace, database.Number(n)) {
 		refuse("ERR database %d is not in namespace %s, and keys cannot move between namespaces: use DUMP and RESTORE", n, c.Namespace)
 	}

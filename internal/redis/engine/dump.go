@@ -201,16 +201,16 @@ func (c *call) addToStream(s collection.Stream, m [][]byte) {
 	case "pending":
 		s.Group(m[1]).Assign(collection.Pending{ID: id(3), Consumer: m[2], DeliveredAt: int64(integer(m[4])), Deliveries: integer(m[5])})
 	case "released":
-		c.requireNewStreams("a stream with entries that XNACK has released")
+		c.requireUpgrade("a stream with entries that XNACK has released")
 		s.Group(m[1]).Assign(collection.Pending{ID: id(2), Deliveries: integer(m[3]), Released: true})
 	case "idmp":
-		c.requireNewStreams("a stream with IDMP")
+		c.requireUpgrade("a stream with IDMP")
 		producers := s.Producers(c.now())
 		producers.DurationSeconds = integerIn(m[1], 1, maxProducerSeconds, errBadPayload)
 		producers.MaxMessages = integerIn(m[2], 1, maxProducerMessages, errBadPayload)
 		producers.Put()
 	case "message":
-		c.requireNewStreams("a stream with IDMP")
+		c.requireUpgrade("a stream with IDMP")
 		remember(s.Producers(c.now()), collection.Message{Producer: m[1], Name: m[2], ID: id(3)})
 	default:
 		s.Add(collection.Entry{ID: id(0), Words: m[1:]})

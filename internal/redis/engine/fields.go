@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 )
 
@@ -43,8 +42,8 @@ func (c *call) putField(h collection.Table, field collection.Member) bool {
 		h.Delete(field.Name)
 		return false
 	}
-	if field.ExpiresAt != 0 && c.Version < topology.VersionRedis8 {
-		refuse("ERR fields cannot expire before the cluster has version %d: finish the upgrade (kvctl cluster status shows what is missing)", topology.VersionRedis8)
+	if field.ExpiresAt != 0 {
+		c.requireUpgrade("a field that expires")
 	}
 	h.Put(field)
 	return true

@@ -123,10 +123,7 @@ func (c *call) checkLibrariesSize(size int) {
 
 // loadLibrary returns the library for some code.
 func (c *call) loadLibrary(code string) *function.Library {
-	if c.Version < topology.VersionRedis8 { // older nodes would evict the libraries, and delete them with FLUSHALL
-		refuse("ERR functions need cluster version %d, and the cluster has version %d: finish the upgrade (kvctl cluster status shows what is missing)",
-			topology.VersionRedis8, c.Version)
-	}
+	c.requireUpgrade("a library of functions") // older nodes would evict it, and delete it with FLUSHALL
 	check(c.checkWork())
 	library, err := c.Functions.Scripts.LoadLibrary(c.ctx, code, c.scriptCall())
 	checkLibrary(err)

@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 )
 
@@ -19,14 +18,6 @@ func (c *call) existingStream(key []byte) collection.Stream {
 	s := c.stream(key)
 	require(c.existed(s.Collection), errNoKey)
 	return s
-}
-
-// requireNewStreams refuses a feature whose data the nodes of the previous release would misread or drop.
-func (c *call) requireNewStreams(feature string) {
-	if c.Version < topology.VersionRedis8 {
-		refuse("ERR %s needs cluster version %d, and the cluster has version %d: finish the upgrade (kvctl cluster status shows what is missing)",
-			feature, topology.VersionRedis8, c.Version)
-	}
 }
 
 // replicates reports whether the command repeats one that another server has accepted: the follower of kvctl import begins each program
@@ -116,7 +107,7 @@ func (c *call) newEntry() *newEntry {
 	require(n.anySequence || n.ID != collection.ID{}, "ERR The ID specified in XADD must be greater than 0-0")
 	n.Words = w
 	if n.message.Producer != nil {
-		c.requireNewStreams("XADD with IDMP or IDMPAUTO")
+		c.requireUpgrade("XADD with IDMP or IDMPAUTO")
 		if n.message.Name == nil {
 			n.message.Name = AutomaticName(w)
 		}

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"golang.org/x/mod/semver"
+
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 )
 
@@ -37,13 +39,15 @@ func (c *call) describeStream(s collection.Stream, w words) Map {
 		return each(s.Range(collection.ID{}, collection.MaxID, count, reverse), entryReply)
 	}
 	blocks := (s.Len() + trimBlock - 1) / trimBlock // there is no radix tree, but clients expect its size
-	p := s.Producers(c.now())
-	producers, messages := p.Count()
 	out := Map{
 		"length", s.Len(), "radix-tree-keys", blocks, "radix-tree-nodes", blocks,
 		"last-generated-id", h.Last.String(), "max-deleted-entry-id", h.MaxDeleted.String(), "entries-added", h.Added, "recorded-first-entry-id", s.First().String(),
-		"idmp-duration", p.DurationSeconds, "idmp-maxsize", p.MaxMessages,
-		"pids-tracked", producers, "iids-tracked", messages, "iids-added", p.Added, "iids-duplicates", p.Duplicates,
+	}
+	// Libraries from before Redis 8.6 fail on fields that they do not know.
+	if p := s.Producers(c.now()); p.ProducerStats != collection.DefaultProducerStats || semver.Compare("v"+c.Versions.Redis, "v8.6") >= 0 {
+		producers, messages := p.Count()
+		out = append(out, "idmp-duration", p.DurationSeconds, "idmp-maxsize", p.MaxMessages,
+			"pids-tracked", producers, "iids-tracked", messages, "iids-added", p.Added, "iids-duplicates", p.Duplicates)
 	}
 	if len(w) == 0 {
 		return append(out, "groups", len(s.Groups()), "first-entry", append(entries(1, false), nil)[0], "last-entry", append(entries(1, true), nil)[0])

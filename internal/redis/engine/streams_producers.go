@@ -54,7 +54,7 @@ func remember(p *collection.Producers, m collection.Message) {
 func xidmprecord(c *call) any {
 	trimmed := len(c.args) == 6 && is(c.args[5], "trimmed") // an import also records the messages whose entries are gone
 	c.requireArity(len(c.args) == 5 || trimmed)
-	c.requireNewStreams("XIDMPRECORD")
+	c.requireUpgrade("XIDMPRECORD")
 	m := collection.Message{Producer: c.args[2], Name: c.args[3], ID: exactID(c.args[4])}
 	require(len(m.Producer) > 0, "ERR producer ID must be non-empty")
 	require(len(m.Name) > 0, "ERR idempotent ID must be non-empty")
@@ -78,7 +78,7 @@ const (
 )
 
 func xcfgset(c *call) any {
-	c.requireNewStreams("XCFGSET")
+	c.requireUpgrade("XCFGSET")
 	s := c.existingStream(c.args[1])
 	p := s.Producers(c.now())
 	before, w := p.ProducerStats, words(c.args[2:])

@@ -47,7 +47,7 @@ func (c *call) reading() *reading {
 			r.group, r.consumer, r.grouped = w.next(), w.next(), true
 		case w.has("claim", 1):
 			requireGroups("CLAIM")
-			c.requireNewStreams("XREADGROUP with CLAIM")
+			c.requireUpgrade("XREADGROUP with CLAIM")
 			r.minIdle = atLeast(math.MinInt, w.next(), "ERR min-idle-time is not an integer or out of range")
 			require(r.minIdle >= 0, "ERR min-idle-time must be a positive integer")
 		default:

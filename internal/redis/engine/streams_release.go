@@ -55,7 +55,7 @@ func (r release) deliveriesAfter(before int) int {
 }
 
 func xnack(c *call) any {
-	c.requireNewStreams("XNACK")
+	c.requireUpgrade("XNACK")
 	g := c.group()
 	r := c.release()
 	released := 0

@@ -39,7 +39,7 @@ func TestAStreamOfThePreviousVersion(t *testing.T) {
 		value, _ := hex.DecodeString(streamOfVersion10)
 		r.rows["s"] = engine.Row{Value: value}
 		r.has("pending [[1-0 ann 2000 1] [2-0 ann 1000 1]]", "xinfo stream s full")
-		r.has("idmp-duration 100 idmp-maxsize 100 pids-tracked 0", "xinfo stream s")
+		r.has("recorded-first-entry-id 1-0 groups 1", "xinfo stream s")           // without the fields of Redis 8.6
 		r.want("[[name ann pending 2 idle 0 inactive 0]]", "xinfo consumers s g") // it was seen after the bubble's time
 
 		r.version = topology.VersionRedis8 - 1

@@ -1,11 +1,11 @@
 package bench_test
 
 import (
-	"os/exec"
 	"fmt"
 	"io/fs"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"

@@ -71,7 +71,7 @@ func TestLibraries(t *testing.T) {
 	chosen, err := regexp.Compile(os.Getenv("KVASIR_LIBRARIES"))
 	must(t, err)
 	if chosen.String() == "" {
-		t.Skip("make test-redis fetches the libraries, and runs them")
+		t.Skip("make test-sentinel fetches the libraries, and runs them")
 	}
 	root, err := programs.Root()
 	must(t, err)
