@@ -13,7 +13,7 @@ import (
 // and on disk that costs as much as the whole record. Each stripe has one, which takes its memory from the stripe's recordCache.
 //
 // It is a set-associative cache, and keeps a fingerprint in place of each key. The fingerprint has 64 bits and a random seed, so one
-// lookup in 2^61 matches another key. No write relies on it.
+// lookup in 2^61 matches another key. No write relies on it for more than a count.
 //
 // Invariant: a header in the cache is that of the record which a read with the latch held would return.
 //

@@ -44,7 +44,7 @@ func (s *Store) read(namespace, vnode uint32, key []byte, headerOnly bool) ([]by
 		if err != nil && !errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
-		if err == nil {
+		if err == nil || s.Census.counts(Place{namespace, vnode}, key) {
 			s.cacheRead(st, k, value, before, headerOnly, complete)
 		}
 		// A record is visible before it is synced. Its commit was registered before it
@@ -134,13 +134,17 @@ func (s *Store) cached(st *stripe, k storeKey, headerOnly bool) ([]byte, *Commit
 }
 
 // cacheRead caches what was read of a key, unless its stripe's seq has changed since it was before. If the
-// key has gathered blind merges, its entry becomes exact.
+// key has gathered blind merges, its entry becomes exact. The value is nil if there is no record.
 func (s *Store) cacheRead(st *stripe, k storeKey, value []byte, before uint64, headerOnly, complete bool) {
 	if before%2 != 0 || len(k.bytes) > maxCachedKeyBytes || !st.mu.TryLock() {
 		return
 	}
 	defer st.mu.Unlock()
 	if st.seq.Load() != before || !s.latches.cacheable(k.bytes) {
+		return
+	}
+	if value == nil {
+		st.cacheVersion(k.bytes, noRecord)
 		return
 	}
 	rec, err := record.Decode(value)

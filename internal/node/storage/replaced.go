@@ -60,17 +60,31 @@ func (s *Store) replacedBy(c *Commit, key storeKey, w *Write) (_ outline, counts
 	if was, inBatch := c.counted[string(key.bytes)]; inBatch {
 		return was, true
 	}
-	var was outline
-	var err error
-	if cached := s.latches.at(key).mu.records.get(key.bytes); cached != nil && s.latches.cacheable(key.bytes) {
-		was, err = s.decodeOutline(p, w.Key, cached.encoded)
-	} else {
-		was, err = s.replaced(p, key.bytes)
-	}
+	was, err := s.cachedOrReplaced(p, key, s.Sizes.counts(w))
 	if err != nil { // the write must not fail for this
 		s.forgetCounts(p)
 	}
 	return was, err == nil
+}
+
+// cachedOrReplaced is replaced, but asks the caches first. Most replicas have just read the row for its round. The bytes are right only
+// if they are asked for.
+// REQUIRES: the latch of key is held.
+func (s *Store) cachedOrReplaced(p Place, key storeKey, needsBytes bool) (outline, error) {
+	if !s.latches.cacheable(key.bytes) {
+		return s.replaced(p, key.bytes)
+	}
+	st, userKey := s.latches.at(key), key.bytes[placeKeyLen:]
+	if cached := st.mu.records.get(key.bytes); cached != nil {
+		return s.decodeOutline(p, userKey, cached.encoded)
+	}
+	if e := st.mu.versions.get(key.bytes); e != nil && *e == noRecord {
+		return outline{}, nil
+	}
+	if header := st.mu.records.headers.get(key); header != nil && !needsBytes {
+		return s.decodeOutline(p, userKey, header)
+	}
+	return s.replaced(p, key.bytes)
 }
 
 // replaced reads the record under a key of the store.

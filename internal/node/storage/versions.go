@@ -44,6 +44,9 @@ type entry struct {
 	blind   uint8
 }
 
+// noRecord is the entry of a key that has no record.
+var noRecord = entry{exact: true}
+
 // stripe is a latch with what it guards.
 type stripe struct {
 	// seq is odd while a writer holds the latch, and changes with every write, ingest, wipe and cut.

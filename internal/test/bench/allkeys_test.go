@@ -68,7 +68,7 @@ func TestAllKeys(t *testing.T) {
 	kvasir.cursor, redis.cursor = "0", "0"
 	compare("after the flush", 100, reads...)
 	fmt.Fprint(w, "\nMiB in the tables of one node\tbefore the flush\tafter it\tseconds\t\n")
-	time.Sleep(time.Minute)
+	time.Sleep(3 * time.Minute)
 	fmt.Fprintf(w, "with a feed of a minute\t%d\t%d\t%.0f\t\n", before>>20, tableBytes(filepath.Join(dir, c.nodes[0].Name))>>20, time.Since(flushed).Seconds())
 }
 
