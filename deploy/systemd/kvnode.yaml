@@ -4,7 +4,7 @@ admin_advertise: kv1:7401
 gossip_advertise: kv1:7402
 # redis_listen: 0.0.0.0:7404 # for Redis clients; the next two ports need it
 redis_sentinel_port: 7406
-redis_replica_port: 7407
+redis_replica_port: 7403
 
 data_dir: /var/lib/kvasir/node
 orchestrators: ["kv1:7390", "kv2:7390", "kv3:7390"]

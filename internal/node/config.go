@@ -46,7 +46,7 @@ type Config struct {
 	GossipListen      string   `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
 	RedisListen       string   `yaml:"redis_listen,omitempty" help:"host:port for Redis clients, such as 0.0.0.0:7404; empty: none"`
 	RedisSentinelPort int      `yaml:"redis_sentinel_port,omitempty" help:"port that answers as a Redis Sentinel, on the host of redis_listen, such as 7406; 0: none"`
-	RedisReplicaPort  int      `yaml:"redis_replica_port,omitempty" help:"port for Sentinel clients that read from replicas, on the host of redis_listen, such as 7407; 0: none"`
+	RedisReplicaPort  int      `yaml:"redis_replica_port,omitempty" help:"port for Sentinel clients that read from replicas, on the host of redis_listen, such as 7403; 0: none"`
 	HTTPListen        string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
 	HTTPHosts         []string `yaml:"http_hosts,omitempty" help:"host names that http_listen accepts without TLS, besides IP addresses, localhost and the host of advertise"`
 	Advertise         string   `yaml:"advertise" help:"host:port at which others reach listen (default: listen)"`

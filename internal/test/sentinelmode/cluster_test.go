@@ -22,7 +22,7 @@ import (
 const (
 	redisPort    = 4
 	sentinelPort = 6
-	replicaPort  = 7
+	replicaPort  = 3
 )
 
 // node is a node of a development cluster.

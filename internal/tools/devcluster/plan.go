@@ -178,7 +178,7 @@ const (
 	httpPort  = 5
 	// A node also starts if another program has one of these two ports, so they are not among its listeners.
 	sentinelPort = 6
-	replicaPort  = 7
+	replicaPort  = 3
 )
 
 func (m member) clientAddr() string { return address(m.Port) }

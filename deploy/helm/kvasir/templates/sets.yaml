@@ -153,7 +153,7 @@ spec:
             - {name: KVNODE_ADMIN_ADVERTISE, value: "{{ $host }}:7401"}
             - {name: KVNODE_GOSSIP_ADVERTISE, value: "{{ $host }}:7402"}
             # Not in the file, where an older image would refuse them.
-            {{- range $key, $number := dict "redis_sentinel_port" 7406 "redis_replica_port" 7407 }}
+            {{- range $key, $number := dict "redis_sentinel_port" 7406 "redis_replica_port" 7403 }}
             {{- if not (hasKey $set.settings $key) }}
             - {name: KVNODE_{{ upper $key }}, value: {{ quote $number }}}
             {{- end }}
@@ -185,7 +185,7 @@ spec:
             - {name: redis, containerPort: 7404}
             - {name: http, containerPort: 7405}
             - {name: redis-sentinel, containerPort: 7406}
-            - {name: redis-replica, containerPort: 7407}
+            - {name: redis-replica, containerPort: 7403}
             {{- end }}
           resources:
             requests: {cpu: {{ quote $set.cpu }}, memory: {{ $set.memory }}}
