@@ -9,7 +9,7 @@ import (
 // Lifespan begins the body of a Compound whose members can expire. If all of them do, the value ends with the last one.
 //
 // Gets, scans and backups know only the expiry of a record. So the record of such a value expires at the earlier of two times: the end of
-// the value, and the expiry of the key. The value keeps the latter, because it counts again once a member is added that does not expire.
+// the value, and the expiry of the key. The value keeps the key's expiry, because it counts again once a member is added that does not expire.
 // Programs need not know either rule: they write a value with the expiry of its key, and Lifespans.Limit does the rest.
 //
 //	tag(1) flags(1) end(8) expiry of the key(8)

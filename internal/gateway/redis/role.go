@@ -51,7 +51,8 @@ func role(c *call) any {
 	}
 	var replicas []any
 	for _, n := range view.Replicas {
-		if host, port := n.HostAndPort(sentinel.ReplicaPort); !view.CutOff {
+		if !view.CutOff {
+			host, port := n.HostAndPort(sentinel.ReplicaPort)
 			replicas = append(replicas, []any{host, port, "0"})
 		}
 	}

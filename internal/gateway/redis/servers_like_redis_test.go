@@ -136,7 +136,8 @@ func (c *conversation) load(t *testing.T, name string) {
 	at, err := strconv.ParseInt(seconds, 10, 64)
 	c.age = time.Since(time.Unix(at, 0))
 	for s := range c.steps {
-		if lines = lines[1:]; err == nil {
+		lines = lines[1:]
+		if err == nil {
 			s.want, err = strconv.Unquote(lines[0])
 		}
 	}

@@ -233,7 +233,8 @@ func (c *Collection) wantedTimer() []byte {
 
 // saveExpiries brings the bounds of the expiries and the timer up to date (rule 7).
 func (c *Collection) saveExpiries(exists bool) {
-	if tree := &c.trees[byExpiry]; c.expiriesChanged {
+	if c.expiriesChanged {
+		tree := &c.trees[byExpiry]
 		c.numbers[firstExpiry], c.numbers[lastExpiry], c.expiriesChanged = 0, 0, false
 		if tree.Len > 0 {
 			first, _ := tree.At(0)

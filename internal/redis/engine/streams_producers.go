@@ -13,7 +13,7 @@ import (
 
 // This file has the commands for idempotent producers: see collection.Producers.
 
-// messageOption takes the next words if they are the option IDMP or IDMPAUTO of XADD. The latter leaves the message without a name.
+// messageOption takes the next words if they are the option IDMP or IDMPAUTO of XADD. IDMPAUTO leaves the message without a name.
 func messageOption(w *words, m *collection.Message) bool {
 	option := "IDMP"
 	if w.has("idmpauto", 1) {

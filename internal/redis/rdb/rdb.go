@@ -105,7 +105,8 @@ func Read(in *bufio.Reader, yield func(Piece) error) (notes Notes, err error) {
 		case opSlotInfo:
 			r.skipLengths(3)
 		case opFunction:
-			if code := r.text(); librariesBytes < maxLibrariesBytes {
+			code := r.text()
+			if librariesBytes < maxLibrariesBytes {
 				notes.Libraries, librariesBytes = append(notes.Libraries, code), librariesBytes+len(code)+libraryBytes
 			}
 		case opModuleAux:

@@ -148,7 +148,8 @@ func (r *reader) scan() {
 		if len(reply) != 2 {
 			return
 		}
-		if members := MembersOf(r.Type, reply[1]); r.Type == "hash" {
+		members := MembersOf(r.Type, reply[1])
+		if r.Type == "hash" {
 			r.emitFields(members)
 		} else {
 			r.emit(members...)

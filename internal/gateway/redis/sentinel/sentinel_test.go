@@ -16,7 +16,8 @@ func viewAt(self uint64, states string) View {
 	s := survey{self: self, ports: map[uint64]*roster.Port{}, slow: func(node uint64) bool { return states[node-1] == 's' }}
 	for i, state := range states {
 		host := fmt.Sprint("n", i+1)
-		switch node := uint64(i + 1); state {
+		node := uint64(i + 1)
+		switch state {
 		case 'u', 's':
 			s.ports[node] = &roster.Port{Address: host + ":4", SentinelAddress: host + ":6", ReplicaAddress: host + ":7"}
 		case 'r':
