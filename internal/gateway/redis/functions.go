@@ -55,7 +55,7 @@ var writeFlagReply = engine.AppendReply(nil, engine.Error(engine.ErrWriteFlag), 
 func (c *conn) mayWrite() bool {
 	t := c.cfg.Topology()
 	ns := t.Namespace(c.namespace)
-	return ns != nil && ns.Writable() && c.caller.May(t, c.namespace, topology.Write)
+	return ns != nil && ns.Writable() && c.caller.WouldBeAllowed(t, c.namespace, topology.Write)
 }
 
 // executeWithLibraries is execute for a program that may use the libraries of functions.

@@ -1,9 +1,0 @@
-package access
-
-import "github.com/kvasirdb/kvasir/internal/core/topology"
-
-// May reports whether the caller would be allowed to use some rights in a namespace. It notes nothing, so it only serves to choose which
-// request to make: that request is still checked.
-func (c *Caller) May(t *topology.Topology, namespace string, want topology.Rights) bool {
-	return !c.enforced(t) || includes(c.rights(t, namespace), want)
-}
