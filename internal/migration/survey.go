@@ -166,12 +166,14 @@ var operating = strings.Fields(`acl asking bgrewriteaof bgsave cluster failover 
 func lacks(name string) bool {
 	words := topology.Convert(strings.Split(name, "|"), func(word string) []byte { return []byte(word) })
 	switch cmd := engine.Find(words); {
-	case slices.Contains(operating, string(words[0])), slices.Contains([]string{"function|list", "function|stats"}, name):
+	case slices.Contains(operating, string(words[0])):
+		return false
+	case name == "command|docs": // redis-cli sends it when it starts, and does without the reply
 		return false
 	case cmd == nil:
 		return true
 	default:
-		return cmd.LacksSubcommand(words) && string(words[len(words)-1]) != "help" || slices.Contains([]string{"client|unblock", "client|pause", "script|kill"}, name)
+		return cmd.LacksSubcommand(words) && string(words[len(words)-1]) != "help"
 	}
 }
 
