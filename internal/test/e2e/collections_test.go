@@ -20,7 +20,7 @@ func TestCollectionsAsAnOperator(t *testing.T) {
 says() { local text=$1; shift; { "$@" 2>&1 || true; } | tee said | grep -q -- "$text" || { cat said; false; }; }
 content() {
 	for command in 'lrange list 0 -1' 'zrange zset 0 -1 withscores' 'xrange stream - +' 'xinfo groups stream' 'xpending stream g' 'xlen empty' \
-		'type empty' 'get text' 'expiretime hash'; do redis-cli "$@" $command; done | cksum
+		'type empty' 'get text' 'expiretime hash'; do redis-cli "$@" $command; done | `+withAllDigits+` | cksum
 	{ redis-cli "$@" hgetall hash; redis-cli "$@" smembers '{a}set'; } | LC_ALL=C sort | cksum
 }
 redis-cli -h $host -p $port eval "

@@ -7,7 +7,7 @@ import (
 
 // withRedis has shell functions for servers at the ports A, B and S, and for a follower.
 const withRedis = `
-A=$((P+26)) B=$((P+27)) S=$((P+28))
+A=$((P+27)) B=$((P+28)) S=$((P+29))
 trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
 trap 'echo "failed at line $LINENO: $BASH_COMMAND"; tail -n 30 *.log' ERR; set -E
 within() { for _ in $(seq 1200); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; "$@"; }
@@ -18,6 +18,9 @@ in_step() { within grep -q 'is in step' run.log; }
 end() { kill $running; wait $running && cat run.log; }
 refused() { if "$@" > refused.log 2>&1; then return 1; fi; cat refused.log; }
 `
+
+// withAllDigits is a filter that writes fractions as Redis 7.0 does. Later versions and Kvasir leave out the digits that a parser does not need.
+const withAllDigits = "awk '/^[0-9]+[.][0-9]+$/ { printf \"%.17g\\n\", $0; next } { print }'"
 
 func newRedisShell(t *testing.T, nodes string) *shell {
 	s := newShell(t)
@@ -77,7 +80,7 @@ printf '%s\n' 'debug populate 5000' 'rpush jobs a b' 'zadd top 1.5 ann' 'pfadd s
 	'xreadgroup group g c streams s >' "eval \"for i=1,3000 do redis.call('hset','large',i,i) redis.call('rpush','long',i) end\" 0" | redis-cli -p $A >/dev/null
 kvctl import $address --dry-run | tee trial.log
 eval "$(grep '^  kvctl namespace' trial.log)"
-redis-cli -p $A set $(head -c 5000 /dev/zero | tr '\0' k) v; redis-cli -p $A move nothing 1
+redis-cli -p $A set $(head -c 5000 /dev/zero | tr '\0' k) v; redis-cli -p $A client pause 1
 refused kvctl import $address --dry-run
 refused kvctl import $address --follow
 redis-cli -p $A del $(head -c 5000 /dev/zero | tr '\0' k)
@@ -93,7 +96,7 @@ kvctl incr later; end
 kvctl compare $address; says $A 1 get later
 server $B; kvctl export redis://127.0.0.1:$B; kvctl compare redis://127.0.0.1:$B
 refused kvctl export redis://127.0.0.1:$B/7`,
-		"stream", "0 keys would be refused", "more than 4096 bytes", "MOVE", "because Redis has run SWAPDB", "safe to switch: namespace default", "safe to switch: redis://",
+		"stream", "0 keys would be refused", "Kvasir lacks 0 commands", "more than 4096 bytes", "CLIENT PAUSE", "because Redis has run SWAPDB", "safe to switch: namespace default", "safe to switch: redis://",
 		"only in Kvasir", "only in Redis", "the values differ", "expires at", "4 different", "were left out")
 }
 
@@ -146,7 +149,7 @@ redis-cli -p $A eval "for _, n in ipairs({1, 100, 1500}) do for which, form in i
 end end" 0
 replies() { for db in 0 1 2; do redis-cli -p $A -n $db --scan | sort | awk '
 	/^string/ {print "get", $0} /^list/ {print "lrange", $0, 0, -1} /^set/ {print "sort_ro", $0, "alpha"} /^hash/ {print "hlen", $0; print "hget", $0, "text1"}
-	/^zset/ {print "zrange", $0, 0, -1, "withscores"} /^stream/ {print "xrange", $0, "- +"; print "xinfo groups", $0; print "xpending", $0, "g"}' | redis-cli -p $1 -n $db; done; }
+	/^zset/ {print "zrange", $0, 0, -1, "withscores"} /^stream/ {print "xrange", $0, "- +"; print "xinfo groups", $0; print "xpending", $0, "g"}' | redis-cli -p $1 -n $db; done | `+withAllDigits+`; }
 for setting in 'rdbcompression yes' 'rdbcompression no' 'list-compress-depth 1 rdbcompression yes'; do
 	redis-cli -p $A config set $setting; redis-cli -p $A debug reload; redis-cli -p $R flushall
 	kvctl import $A/dump.rdb -n r; kvctl compare redis://127.0.0.1:$A -n r
