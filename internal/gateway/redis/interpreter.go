@@ -63,7 +63,7 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 	if hasKeyspace(t, t.Namespace(namespace)) {
 		env.Keyspace = tx
 	}
-	rows, observed := i.cfg.Crossings.Observe(namespace, p, roundRows{tx})
+	rows, observed := i.cfg.Crossings.Observe(namespace, p, roundRows{tx}, env)
 	r, err := engine.Execute(ctx, p, rows, env)
 	observed(err)
 	switch _, exceeded := err.(engine.Exceeded); {

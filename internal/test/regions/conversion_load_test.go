@@ -106,7 +106,11 @@ func TestAConversionIsRefusedForEachRequestThatWouldFail(t *testing.T) {
 			}
 			return c.keepSending(eval)
 		}, "tag", "its collections are too large"},
-		"a count":     {redis([]string{"EVAL", "return redis.call('DBSIZE')", "0"}), "tag", "DBSIZE within"},
+		"a count": {redis([]string{"EVAL", "return redis.call('DBSIZE')", "0"}), "tag", "DBSIZE within"},
+		"a random key": {func(c *cluster) func() {
+			c.redis("SET k v", "+OK")
+			return c.keepSending([]string{"EVAL", "return redis.call('RANDOMKEY')", "0"})
+		}, "tag", "DBSIZE within"},
 		"empty queue": {redis([]string{"LPOP", "queue"}), "key", "collections need a partition rule other than key). With --partition"},
 		"reverse scan": {library(func(ctx context.Context, c *client.Client) error {
 			_, _, err := c.ScanPage(ctx, client.Range{Prefix: []byte("user/7/")}, nil, client.Reverse())

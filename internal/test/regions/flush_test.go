@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
@@ -216,7 +218,8 @@ func TestAFlushByScanContinuesAndSparesLaterWrites(t *testing.T) {
 }
 
 func TestBackupsKnowAFlush(t *testing.T) {
-	withRedisKind(t, sim.Config{}, func(t *testing.T, c *cluster) {
+	openTarget := func(_, name string) (backup.Target, error) { return backup.OpenTarget(name, os.Getenv) }
+	withRedisKind(t, sim.Config{Backups: openTarget}, func(t *testing.T, c *cluster) {
 		target := t.TempDir()
 		c.fillKeys("old", 1)
 		c.do("backup schedule " + target + " --every 24h --continuous")

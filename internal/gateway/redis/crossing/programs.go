@@ -27,8 +27,8 @@ func (s *Sampler) Suspects(namespace string, keys [][]byte, traits engine.Traits
 	return s.of(namespace) != nil && (traits.Has(engine.Script) || len(keys) > 1)
 }
 
-// Observe returns the rows on which a program is to run. done must be called with its error.
-func (s *Sampler) Observe(namespace string, p *engine.Program, rows engine.Rows) (_ engine.Rows, done func(error)) {
+// Observe returns the rows on which a program is to run, and may replace the keyspace of its environment. done must be called with its error.
+func (s *Sampler) Observe(namespace string, p *engine.Program, rows engine.Rows, env *engine.Env) (_ engine.Rows, done func(error)) {
 	m := s.of(namespace)
 	if m == nil || len(p.Commands) == 0 {
 		return rows, func(error) {}
@@ -41,6 +41,9 @@ func (s *Sampler) Observe(namespace string, p *engine.Program, rows engine.Rows)
 		return rows, func(error) {}
 	}
 	o := newObserved(p, rows)
+	if env.Keyspace != nil {
+		env.Keyspace = observedKeyspace{env.Keyspace, o}
+	}
 	return o, func(err error) {
 		if _, exceeded := err.(engine.Exceeded); err == nil || exceeded {
 			o.tooLarge = ExceedsTransaction(len(o.footprint.Keys), len(o.pages), o.readBytes) || o.movesMany()
