@@ -100,7 +100,7 @@ func (n *Node) startGateways() {
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
 			MemoryBytes: n.cfg.MemoryBytes, Lookups: &g.lookups, Roster: g.roster, SharesReads: n.coordinator.SharesReads, SlowLog: n.slowLog, Quota: n.quota,
 			Crossings: &g.crossings, AwaitThrottle: n.coordinator.Admission.AwaitThrottle, Reader: &g.reader,
-			DeleteScanned: n.coordinator.DeleteScanned, LatestMillis: func() int64 { return max(n.clock.Now()+2*replica.MaxOffset, n.clock.Last().Millis()) },
+			DeleteUpTo: n.coordinator.DeleteUpTo, LatestMillis: func() int64 { return max(n.clock.Now()+2*replica.MaxOffset, n.clock.Last().Millis()) },
 			Slow: n.peers.Slow, HealthChanged: n.healthChanged, Alive: n.peers.Alive, SentinelAddress: sentinelAddress, ReplicaAddress: replicaAddress,
 			Get: kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
 		}).Serve, g.redisListener)

@@ -129,9 +129,8 @@ func (f scanFlush) deletePage(ctx context.Context, records []client.Record) erro
 // deleteBatch deletes some records, unless their keys have been written since.
 func (f scanFlush) deleteBatch(ctx context.Context, records []client.Record) error {
 	if !f.conditional() {
-		return f.cfg.DeleteScanned(ctx, f.namespace, topology.Convert(records, func(r client.Record) *kvv1.ScanRecord {
-			return &kvv1.ScanRecord{Key: r.Key, Version: &kvv1.Version{Timestamp: r.Version.Timestamp}}
-		}))
+		keys := topology.Convert(records, func(r client.Record) []byte { return r.Key })
+		return f.cfg.DeleteUpTo(ctx, f.namespace, keys, hlc.Timestamp(f.until))
 	}
 	results, err := f.db().Batch(ctx, topology.Convert(records, func(r client.Record) client.Operation {
 		return client.Operation{Key: r.Key, Delete: true, If: client.IfVersion(r.Version)}

@@ -68,9 +68,9 @@ type Config struct {
 	Hold func(ctx context.Context, namespace string, keys [][]byte, age *hlc.Timestamp) (release func())
 	// AwaitThrottle is admission.Controller.AwaitThrottle.
 	AwaitThrottle func(ctx context.Context, namespace uint32, keys, sizeBytes int) error
-	// DeleteScanned is that of the coordinator. LatestMillis returns a time of the cluster that no node's clock has passed.
-	DeleteScanned func(ctx context.Context, namespace string, records []*kvv1.ScanRecord) error
-	LatestMillis  func() int64
+	// DeleteUpTo is that of the coordinator. LatestMillis returns a time of the cluster that no node's clock has passed.
+	DeleteUpTo   func(ctx context.Context, namespace string, keys [][]byte, until hlc.Timestamp) error
+	LatestMillis func() int64
 	// Cursors has those of SCAN.
 	Cursors *engine.Cursors
 	// Lookups counts the hits and misses of this node.

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -28,13 +29,13 @@ const maxBatchOperations = 10_000
 func (c *Coordinator) Batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest) (*kvv1.BatchResponse, error) {
 	d := writesOf("batch", r.GetOperations())
 	d.WaitsLater = true
-	return c.batch(ctx, startBy, r, d)
+	return c.batch(ctx, startBy, r, d, 0)
 }
 
 // EvictRecords is Batch for the node's own deletes, which must not wait behind the writes that need the room.
 func (c *Coordinator) EvictRecords(ctx context.Context, ns *topology.Namespace, r *kvv1.BatchRequest) (*kvv1.BatchResponse, error) {
 	r.Namespace = ns.Name
-	return c.batch(ctx, time.Time{}, r, admission.Demand{Kind: admission.Put})
+	return c.batch(ctx, time.Time{}, r, admission.Demand{Kind: admission.Put}, 0)
 }
 
 // writesOf describes the writes of several keys.
@@ -46,7 +47,8 @@ func writesOf(verb string, ops []*kvv1.BatchOperation) admission.Demand {
 	return d
 }
 
-func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest, d admission.Demand) (_ *kvv1.BatchResponse, err error) {
+// batch has the time of DeleteUpTo in flushedUntil, and otherwise 0.
+func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.BatchRequest, d admission.Demand, flushedUntil hlc.Timestamp) (_ *kvv1.BatchResponse, err error) {
 	own, a := c.ownGoroutine(ctx), new(admitting(d))
 	if err := a.begin(own, r, Limits{Arrived: time.Now(), StartBy: startBy}); err != nil {
 		return nil, err
@@ -88,6 +90,7 @@ func (c *Coordinator) batch(ctx context.Context, startBy time.Time, r *kvv1.Batc
 		if p == nil {
 			p = &batchPart{request: r, ns: ns, startBy: startBy}
 			p.vnodeWrite = vnodeWrite{c: c, run: c.ownGoroutine(ctx), namespace: ns.Name, rule: ns.Partition, vnode: v, quorum: spec, encode: p.encode}
+			p.flushedUntil = flushedUntil
 			parts[v] = p
 		}
 		entry, version, err := p.encodeOne(op)

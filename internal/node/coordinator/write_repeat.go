@@ -101,6 +101,10 @@ func (v *vnodeWrite) checkRepeats(r *run, ns *topology.Namespace, since hlc.Time
 // checkRepeat reads one key. w.record has a new version.
 func (v *vnodeWrite) checkRepeat(r *run, ns *topology.Namespace, since hlc.Timestamp, w *repeatedWrite) error {
 	w.outbid = 0
+	isFlush := v.flushedUntil != 0
+	if isFlush {
+		since = v.flushedUntil
+	}
 	k, err := v.readForRepeat(r, ns, w.key, since)
 	if err != nil {
 		return err
@@ -111,12 +115,18 @@ func (v *vnodeWrite) checkRepeat(r *run, ns *topology.Namespace, since hlc.Times
 		Latest: found.Version.Latest(),
 		Same:   record.CompareHeaders(found, would) == 0 && bytes.Equal(found.Payload, would.Payload),
 	}
+	if isFlush {
+		key.Latest = found.Version.Time
+	}
 	for _, reply := range k.found {
 		key.Fence, key.Certificate = max(key.Fence, reply.fence), max(key.Certificate, reply.Certificate)
 	}
 	repeat := request.Repeat{Since: since, Time: w.record.Version.Time, Deletes: w.record.Kind == record.Tombstone, Renewed: len(v.attempts) > 0}
 	switch repeat.Next(key) {
 	case request.GiveUp:
+		if isFlush {
+			return errSpared
+		}
 		v.c.metrics.unknown.Inc()
 		return errChanged()
 	case request.Confirm:
@@ -191,6 +201,10 @@ func (p *batchPart) dropChanged(r *run, results []*kvv1.BatchResult) {
 	repeats := p.checkSent(r)
 	p.sent, p.entries = nil, nil
 	for i, w := range repeats {
+		if w.err == errSpared {
+			results[p.indexes[i]] = &kvv1.BatchResult{}
+			continue
+		}
 		if w.err != nil {
 			results[p.indexes[i]] = &kvv1.BatchResult{Error: kverror.AsError(w.err).Proto()}
 			continue

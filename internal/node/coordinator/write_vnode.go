@@ -30,6 +30,8 @@ type vnodeWrite struct {
 	attempts []*replicatedWrite
 	// fence is the one that a repeat has set on its keys, and 0 for other writes.
 	fence hlc.Timestamp
+	// flushedUntil is the time of DeleteUpTo, and 0 for other writes.
+	flushedUntil hlc.Timestamp
 }
 
 func (v *vnodeWrite) last() *replicatedWrite { return v.attempts[len(v.attempts)-1] }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -187,7 +188,7 @@ func TestAScanSurvivesItsNode(t *testing.T) {
 	})
 }
 
-// The flush has to wait for the nodes, and a key is written again meanwhile.
+// The flush has to wait for the nodes, and a key is written again meanwhile. Another one only gets a new expiry.
 func TestAFlushByScanContinuesAndSparesLaterWrites(t *testing.T) {
 	for _, flags := range []string{"--hints on", "--conditional"} {
 		t.Run(flags, func(t *testing.T) {
@@ -207,6 +208,7 @@ func TestAFlushByScanContinuesAndSparesLaterWrites(t *testing.T) {
 				c.Start("node3")
 				time.Sleep(15 * time.Second)
 				c.do("put old5 later")
+				c.do("ttl old6 1h")
 				c.Resume("node1")
 				time.Sleep(30 * time.Second)
 				if found := c.records(); len(found) != 1 || string(found["old5"].Value) != "later" {
@@ -215,6 +217,31 @@ func TestAFlushByScanContinuesAndSparesLaterWrites(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A standby or a restore that stops between the flush and the later write must not have the old value.
+func TestTheFeedOfAPlainNamespaceHasEachDeletionOfAFlush(t *testing.T) {
+	single(t, sim.Config{}, func(t *testing.T, c *cluster) {
+		c.do("namespace set default --feed 1h")
+		began := time.Now()
+		for _, command := range []string{"set k old", "flushdb", "set k new"} {
+			time.Sleep(10 * time.Second)
+			c.redis(command, "+OK")
+		}
+		time.Sleep(10 * time.Second)
+		var values []string
+		for change, err := range c.client.Watch(t.Context(), client.Range{}, client.FromTime(began.Add(time.Second)), client.Until(time.Now()), client.InOrder()) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			if string(change.Key) == "k" {
+				values = append(values, string(change.Value))
+			}
+		}
+		if want := []string{"old", "", "new"}; !slices.Equal(values, want) {
+			t.Errorf("the feed has the values %q, want %q", values, want)
+		}
+	})
 }
 
 func TestBackupsKnowAFlush(t *testing.T) {
