@@ -109,10 +109,12 @@ func (j *job) follow(ctx context.Context) (err error) {
 		return err
 	}
 	s, source, target := j.cfg.State(), known.peer.GetNamespace(), j.namespace
+	isUsable := true
 	if next := s.Topology.Replacement(target); next != nil {
+		isUsable = next.HasReplicasOf(s.Topology.NamespaceByID(j.namespace))
 		target = next.ID
 	}
-	if s.Checkpoint(target).GetSource() != source.GetId() {
+	if !isUsable || s.Checkpoint(target).GetSource() != source.GetId() {
 		return j.beginAgain(ctx, source)
 	}
 	c, err := j.startCopier(ctx, target, source.GetId(), &adminv1.RunCopierRequest{Source: source, Route: s.Pair(j.name).GetRoute()})
@@ -131,13 +133,18 @@ func (j *job) follow(ctx context.Context) (err error) {
 	return err
 }
 
-// beginAgain creates an empty replacement of a standby.
+var errReplicasChange = errors.New("the copy begins when the change of N or of the quorums has ended (see kvctl operation ls)")
+
+// beginAgain creates an empty replacement of a standby (rule 27).
 func (j *job) beginAgain(ctx context.Context, source *topologyv1.Namespace) error {
 	kind, err := topology.NamespaceFromProto(source)
 	if err != nil {
 		return err
 	}
 	s, err := j.change(ctx, func(s *clusterstate.State, ns topology.Namespace) (*topologyv1.Command, error) {
+		if ns.AlsoN != 0 {
+			return nil, errReplicasChange
+		}
 		next := s.Topology.NewReplacement(&ns, &kind)
 		return newCommand(s, j.name, "copies all records from cluster "+ns.Standby.Peer).drop(s.Topology.Replacement(ns.ID)).create(next).Command, nil
 	})
@@ -165,7 +172,11 @@ func (c *copier) replaceStandby(ctx context.Context, source *topologyv1.Namespac
 		if !c.isCurrent(s) || c.known().peer.GetNamespace().GetId() != source.GetId() {
 			return nil, errOutdated
 		}
-		before, next, access := s.Topology.Replaced(&ns, s.Topology.NamespaceByID(c.target))
+		replacement := s.Topology.NamespaceByID(c.target)
+		if !replacement.HasReplicasOf(&ns) {
+			return nil, errOutdated
+		}
+		before, next, access := s.Topology.Replaced(&ns, replacement)
 		pair, what := proto.CloneOf(s.Pair(c.name)), "has all records of cluster "+ns.Standby.Peer
 		if pair.Keep {
 			what += "; its former records are in " + before.Name

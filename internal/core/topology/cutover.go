@@ -233,6 +233,12 @@ func (t *Topology) NewReplacement(of, kind *Namespace) Namespace {
 	return ns
 }
 
+// HasReplicasOf reports whether a replacement can take the place of a namespace: it has the same N and quorums, and these are not changing.
+func (ns *Namespace) HasReplicasOf(old *Namespace) bool {
+	wanted := old.WithKindOf(ns)
+	return old.AlsoN == 0 && ns.N == wanted.N && ns.W == wanted.W && ns.R == wanted.R
+}
+
 // Replaced returns a namespace and its replacement after they have changed places. The replacement has all settings of the other one, apart
 // from its kind and its feed. The other one is read-only. access is the change by which rights stay with the name, or nil.
 func (t *Topology) Replaced(old, replacement *Namespace) (before, next Namespace, access *topologyv1.AccessChange) {

@@ -292,3 +292,47 @@ func TestAnOldPrimaryGivesUpItsConversion(t *testing.T) {
 		}
 	})
 }
+
+// The old primary becomes the standby while its change of N is paused before the first step, or waits in the middle.
+func TestAnOldPrimaryCopiesAfterItsChangeOfN(t *testing.T) {
+	for name, change := range map[string]func(eu *cluster) (resume func()){
+		"paused": func(eu *cluster) func() {
+			eu.do("namespace set shop --n 2 --wait=false")
+			eu.do("operation pause " + eu.lastOperation())
+			return func() { eu.do("operation resume " + eu.lastOperation() + " --wait=false") }
+		},
+		"waiting": func(eu *cluster) func() {
+			eu.Pause("node3")
+			eu.do("namespace set shop --n 2 --wait=false")
+			time.Sleep(time.Second)
+			if eu.topology().Namespace("shop").AlsoN == 0 {
+				eu.t.Fatal("the change of N is not under way")
+			}
+			return func() { eu.Resume("node3") }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			pair(t, func(t *testing.T, eu, us *cluster) {
+				eu.do("namespace create shop")
+				eu.do("standby add us -n shop")
+				acrossSites(eu, us, eu.Net.Cut)
+				us.do("standby promote -n shop --yes")
+				us.do("put order 1 -n shop")
+				resume := change(eu)
+
+				acrossSites(eu, us, eu.Net.Heal)
+				for began := time.Now(); eu.topology().Namespace("shop-next") == nil && time.Since(began) < 10*time.Second; {
+					time.Sleep(time.Millisecond)
+				}
+				acrossSites(eu, us, eu.Net.Cut) // so the copy cannot end before the change
+				resume()
+				time.Sleep(15 * time.Second)
+				acrossSites(eu, us, eu.Net.Heal)
+				eu.eventually("get order -n shop", "1")
+				if ns := eu.topology().Namespace("shop"); ns.N != 2 || ns.AlsoN != 0 {
+					t.Errorf("the standby has N=%d, and also %d", ns.N, ns.AlsoN)
+				}
+			})
+		})
+	}
+}
