@@ -22,7 +22,8 @@ import (
 // those of make sim. Some bugs need a situation that is rare among all faults.
 type plantedBug struct{ name, what, faults string }
 
-var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, snapshotBugs, conversionBugs, promotionBugs, evictionBugs, flushBugs, fieldBugs)
+var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, snapshotBugs, conversionBugs, promotionBugs, evictionBugs,
+	flushBugs, flushedStandbyBugs, flushedBackupBugs, fieldBugs)
 
 // reachedBy reports whether a seed runs the code that has the bug.
 func (b plantedBug) reachedBy(seed uint64) bool {
@@ -44,6 +45,10 @@ func (b plantedBug) reachedBy(seed uint64) bool {
 		return cfg.Has(sim.Eviction)
 	case slices.Contains(flushBugs, b):
 		return cfg.Has(sim.Flushes)
+	case slices.Contains(flushedStandbyBugs, b):
+		return cfg.Has(sim.Flushes) && cfg.Has(sim.Standbys)
+	case slices.Contains(flushedBackupBugs, b):
+		return cfg.Has(sim.Flushes) && cfg.Has(sim.Backups)
 	case slices.Contains(fieldBugs, b):
 		return cfg.Has(sim.Fields)
 	}
@@ -140,11 +145,17 @@ var flushBugs = []plantedBug{
 	{"cache-outlives-clearing", "a proposer keeps the rows that it has cleared", ""},
 	{"stored-tombstones-ignored", "a read believes a replica that has missed a flush", ""},
 	{"watch-ignores-clearing", "a watch passes a flush without a new list", ""},
-	{"copier-ignores-clearing", "a standby keeps the keys that were flushed", ""},
-	{"backup-ignores-clearing", "a backup keeps the keys that were flushed during its scan or its archive", ""},
 	{"recent-rows-counted-twice", "DBSIZE counts a key both in the head and among the stored rows", ""},
 	{"census-of-one-replica", "DBSIZE believes one replica", ""},
 	{"expired-keys-counted", "DBSIZE counts keys that have expired", ""},
+}
+
+var flushedStandbyBugs = []plantedBug{
+	{"copier-ignores-clearing", "a standby keeps the keys that were flushed", ""},
+}
+
+var flushedBackupBugs = []plantedBug{
+	{"backup-ignores-clearing", "a backup keeps the keys that were flushed during its scan or its archive", ""},
 }
 
 var fieldBugs = []plantedBug{
