@@ -301,8 +301,8 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"redo-not-noted", "a large program runs again when it is repeated", "workspace", "TestLargeProgramModel"},
 	{"stale-name-counts", "a member of a sorted set keeps its score after its range was cut off", "collection", "TestCutRanges"},
 	// These break rules of internal/core/partition/CLEARING.md.
-	{"carried-tombstones-ignored", "a flush counts only once its range tombstones are stored", "partition", "TestModel"},
-	{"range-tombstones-forgotten", "a replica forgets a flush at a restart", "regions", "TestAReplicaMissesAFlush"},
+	{"carried-tombstones-ignored", "a flush counts only once its range tombstones are stored", "partition", "TestRangeTombstonesCountWhileOnlyTheHeadHasThem"},
+	{"range-tombstones-forgotten", "a replica forgets a flush at a restart", "storage", "TestRangeTombstonesHideRowsAfterARestart"},
 	{"ingested-tombstones-ignored", "a new replica keeps the rows that a source has failed to flush", "regions", "TestANewReplicaGetsAFlush"},
 	{"snapshot-without-tombstones", "a snapshot believes a replica that has missed a flush", "regions", "TestAReplicaMissesAFlush"},
 	// These break rules of internal/core/space/DESIGN.md.
