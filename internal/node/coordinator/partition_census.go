@@ -43,11 +43,12 @@ func (tx *Tx) Clear(ranges []partition.KeyRange) (cleared bool, _ error) {
 	return true, err
 }
 
-// recentRows returns the rows of users that the head or the round has, as the program sees them. The stored rows of these keys do not count.
+// recentRows returns the rows of users that a majority may not have stored yet, as the program sees them. The stored rows of these keys do not count.
 func (tx *Tx) recentRows(rows *roundRows) (recent []census.Row, _ error) {
 	round := rows.round
 	for _, row := range round.Carried() {
-		if partition.IsReserved(row.Key) || round.Changes(row.Key) {
+		isFlushed := row.Time() <= round.Flushed
+		if isFlushed || partition.IsReserved(row.Key) || round.Changes(row.Key) {
 			continue
 		}
 		rec, err := row.Decode()
