@@ -126,7 +126,20 @@ func (c *conversation) same(args []string, got, want string) bool {
 	if hasDoubles.MatchString(command) && manyDigits.MatchString(want) {
 		got, want = sameDoubles(got), sameDoubles(want)
 	}
+	if c.leavesASetUnsorted(args) {
+		command = "smembers"
+	}
 	return withoutChance(command, got) == withoutChance(command, want) || c.sameTime(command, got, want)
+}
+
+// leavesASetUnsorted reports whether a command is SORT BY NONE on a key that SADD has written. The members of a set have no order.
+func (c *conversation) leavesASetUnsorted(args []string) bool {
+	if args[0] != "sort" || !slices.Contains(args, "none") {
+		return false
+	}
+	return slices.ContainsFunc(slices.Concat(c.pipelines...), func(s step) bool {
+		return len(s.subject) > 2 && s.subject[0] == "sadd" && s.subject[1] == args[1] && strings.HasPrefix(s.want, ":")
+	})
 }
 
 // sameTime compares times to live and times of expiry. Time has passed since the peer has replied: a key that expires at a fixed time now
