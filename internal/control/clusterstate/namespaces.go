@@ -31,7 +31,7 @@ func checkNamespaceStep(old, next *topology.Namespace) error {
 	swaps := is == swapped && isAlso == swappedAlso && next.Change == old.Change
 	ends := wasAlso != setting{} && isAlso == setting{} && was == is
 	switch {
-	case old.Conditional != next.Conditional, old.Partition != next.Partition:
+	case old.Conditional != next.Conditional, old.Partition != next.Partition, old.ShardVnodes != next.ShardVnodes:
 	case was == is && wasAlso == isAlso && old.Change == next.Change, begins, swaps, ends:
 		return nil
 	case wasAlso == setting{} && isAlso == setting{} && was.n == is.n && old.ChangesAtOnce(next.W, next.R):
@@ -48,6 +48,9 @@ func (d *draft) createNamespace(c *topologyv1.CreateNamespace) error {
 	}
 	if d.Topology.Namespace(ns.Name) != nil {
 		return topology.ErrNamespaceExists(ns.Name)
+	}
+	if err := d.Topology.CheckShardVnodes(&ns); err != nil {
+		return err
 	}
 	ns.ID = d.nextNamespace
 	d.nextNamespace++

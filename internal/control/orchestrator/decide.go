@@ -124,6 +124,7 @@ func createNamespace(s *clusterstate.State, name string, set topology.NamespaceS
 	if err != nil {
 		return nil, nil, err
 	}
+	ns = t.WithShardsPlaced(ns)
 	cmd := command(t, "namespace", name, "created: "+ns.Describe())
 	if len(t.Ring[0].Slots) < ns.N {
 		if changing(s) {

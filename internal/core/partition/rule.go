@@ -28,6 +28,7 @@ const (
 	byPrefix
 	byTag
 	byNothing
+	bySlot
 )
 
 // None is the rule by which all keys share one partition.
@@ -39,7 +40,7 @@ const (
 	maxSeparators     = 16
 )
 
-// Parse reads key, tag, none or prefix:SEPARATOR:COUNT. The empty text means key.
+// Parse reads key, tag, none, shards:COUNT or prefix:SEPARATOR:COUNT. The empty text means key.
 func Parse(text string) (Rule, error) {
 	switch text {
 	case "", "key":
@@ -49,10 +50,13 @@ func Parse(text string) (Rule, error) {
 	case "none":
 		return None, nil
 	}
+	if count, ok := strings.CutPrefix(text, "shards:"); ok {
+		return ParseShards(count)
+	}
 	rest, ok := strings.CutPrefix(text, "prefix:")
 	colon := strings.LastIndexByte(rest, ':')
 	if !ok || colon < 1 {
-		return Rule{}, fmt.Errorf("bad partition rule %q: want key, tag, none, or prefix:SEPARATOR:COUNT, such as prefix:/:2 or prefix:::1", text)
+		return Rule{}, fmt.Errorf("bad partition rule %q: want key, tag, none, shards:COUNT, or prefix:SEPARATOR:COUNT, such as prefix:/:2 or prefix:::1", text)
 	}
 	separator := rest[:colon]
 	if len(separator) > maxSeparatorBytes || !utf8.ValidString(separator) || strings.ContainsFunc(separator, unicode.IsControl) {
@@ -70,6 +74,9 @@ func (r Rule) String() string {
 	if r.kind == byPrefix {
 		return fmt.Sprintf("prefix:%s:%d", r.separator, r.count)
 	}
+	if r.kind == bySlot {
+		return fmt.Sprintf("shards:%d", r.count)
+	}
 	return [...]string{byKey: "key", byTag: "tag", byNothing: "none"}[r.kind]
 }
 
@@ -77,6 +84,9 @@ func (r Rule) String() string {
 func (r Rule) Describe() string {
 	if r.kind == byPrefix {
 		return fmt.Sprintf("keys that are equal up to their %d%s %q share a partition", r.count, [...]string{"st", "nd", "rd", "th"}[min(r.count, 4)-1], r.separator)
+	}
+	if r.kind == bySlot {
+		return fmt.Sprintf("the keys are spread over %d shards by their hash slots", r.count)
 	}
 	return [...]string{byKey: "each key is a partition by itself", byTag: "keys with the same {tag} share a partition", byNothing: "all keys share one partition"}[r.kind]
 }
@@ -89,6 +99,9 @@ func (r Rule) Groups() bool { return r.kind != byKey }
 func (r Rule) Of(key []byte) (partition []byte, shared bool) {
 	if r.Reserves(key) {
 		return ofReserved(key), true
+	}
+	if r.kind == bySlot {
+		return shardKeys[r.ShardOfSlot(SlotOf(key))], true
 	}
 	if partition, _, shared = r.split(key); !shared {
 		return key, r.Groups()
@@ -133,11 +146,23 @@ func (r Rule) split(key []byte) (partition, prefix []byte, ok bool) {
 			end += i + len(r.separator)
 		}
 		return key[:end], key[:end], true
-	case byTag: // as in Redis Cluster, only the first pair of braces counts, and only if it is not empty
-		begin := bytes.IndexByte(key, '{') + 1
-		if size := bytes.IndexByte(key[begin:], '}'); begin > 0 && size > 0 {
-			return key[begin : begin+size], key[:begin+size+1], true
+	case byTag:
+		return splitAtTag(key)
+	case bySlot:
+		if _, prefix, ok := splitAtTag(key); ok {
+			return shardKeys[r.ShardOfSlot(SlotOf(key))], prefix, true
 		}
 	}
 	return nil, nil, r.kind == byNothing
+}
+
+// splitAtTag returns the tag of a key, and the key up to the end of that. As in Redis Cluster, only the first pair of braces counts, and
+// only if it is not empty.
+func splitAtTag(key []byte) (tag, prefix []byte, ok bool) {
+	begin := bytes.IndexByte(key, '{') + 1
+	size := bytes.IndexByte(key[begin:], '}')
+	if begin == 0 || size <= 0 {
+		return nil, nil, false
+	}
+	return key[begin : begin+size], key[:begin+size+1], true
 }

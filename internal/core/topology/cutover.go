@@ -132,6 +132,8 @@ func (ns *Namespace) KindText() string {
 	switch {
 	case ns.HasHeads() && ns.Partition == partition.None:
 		return "redis"
+	case ns.IsSharded():
+		return fmt.Sprintf("redis, %d shards", ns.Partition.Shards())
 	case ns.HasHeads():
 		return "redis, by " + ns.Partition.String()
 	case ns.Conditional:
@@ -149,6 +151,7 @@ func ConvertCommand(name string) string {
 
 // WithKindOf returns the namespace with the kind of another one.
 func (ns Namespace) WithKindOf(other *Namespace) Namespace {
+	ns.ShardVnodes = other.ShardVnodes
 	if ns.Partition, ns.OneRoundTrip = other.Partition, other.OneRoundTrip; other.Conditional && !ns.Conditional {
 		ns.W, ns.R, ns.LeastWriteAcks = quorum.Majority, quorum.Majority, quorum.Majority.Need(ns.N)
 	}
@@ -170,6 +173,7 @@ func (t *Topology) Converted(name string, conditional bool, rule string) (Namesp
 	}
 	kind.Conditional = old.Conditional || conditional
 	kind.OneRoundTrip = kind.Conditional
+	kind.ShardVnodes = "" // NewReplacement chooses them
 	ns, why := old.WithKindOf(&kind), ""
 	switch {
 	case ns.Conditional == old.Conditional && ns.Partition == old.Partition:
@@ -230,7 +234,7 @@ func (t *Topology) NewReplacement(of, kind *Namespace) Namespace {
 	ns.Name, ns.Replaces, ns.LeastWriteAcks = t.unusedName(of.Name, "next"), of.ID, ns.Need(ns.W)
 	ns.Standby, ns.Cutover, ns.CopierTerm, ns.Floor, ns.Origin = Standby{}, NoCutover, 0, 0, 0
 	ns.resetLateSettings()
-	return ns
+	return t.WithShardsPlaced(ns)
 }
 
 // HasReplicasOf reports whether a replacement can take the place of a namespace: it has the same N and quorums, and these are not changing.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/proto"
@@ -83,7 +84,7 @@ func Patch(old *Topology, d *topologyv1.TopologyDelta) (*Topology, error) {
 	if err := t.patchRing(d.GetVnodes()); err != nil {
 		return nil, fmt.Errorf("topology: %w", err)
 	}
-	t.holders, t.userViews = &holders{}, &userViews{}
+	t.holders, t.userViews, t.shardProposers = &holders{}, &userViews{}, &sync.Map{}
 	if d.GetAccess() != nil {
 		t.Access = old.Access.Patched(d.GetAccess())
 	}

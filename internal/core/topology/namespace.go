@@ -69,6 +69,8 @@ type Namespace struct {
 	Feed        Feed
 	// Partition says which keys share a vnode. It never changes.
 	Partition partition.Rule
+	// ShardVnodes is empty unless Partition has shards. It never changes.
+	ShardVnodes ShardVnodes
 	// Layout is Topology.LayoutInUse.
 	Layout quorum.Layout
 	// ReadOnly: writes of clients and links are refused. Repair and expiry continue.
@@ -423,7 +425,7 @@ func (t *Topology) checkNamespace(ns *Namespace) error {
 	if ns.Conditional && (ns.W != quorum.Majority || ns.R != quorum.Majority) {
 		return Refuse(Invalid, "BAD_QUORUM", fmt.Sprintf("W is %s and R is %s: namespace %s is conditional, where both are always quorum", ns.W, ns.R, ns.Name), "field", "write_quorum")
 	}
-	if err := cmp.Or(ns.checkProposers(), t.checkLimits(ns)); err != nil {
+	if err := cmp.Or(ns.checkProposers(), t.checkLimits(ns), t.checkShards(ns)); err != nil {
 		return err
 	}
 	if ns.ReadOnly && ns.Name == LinksNamespace {

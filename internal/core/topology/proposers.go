@@ -10,7 +10,14 @@ import (
 // Proposers returns the slots of a key in a conditional namespace, in the order in which their nodes are asked to run its rounds. Those in
 // Namespace.ProposerRegion come first. Nodes and clients skip the ones that they take for dead, and need not agree.
 func (t *Topology) Proposers(ns *Namespace, key []byte) []quorum.Slot {
-	slots := t.Slots(t.VnodeOf(ns, key), ns.N)
+	if ns.ShardVnodes != "" {
+		return t.ShardProposers(ns)[ns.Partition.ShardOf(key)]
+	}
+	return t.regionFirst(ns, t.Slots(t.VnodeOf(ns, key), ns.N))
+}
+
+// regionFirst returns some slots with those in Namespace.ProposerRegion first.
+func (t *Topology) regionFirst(ns *Namespace, slots []quorum.Slot) []quorum.Slot {
 	if ns.ProposerRegion == "" {
 		return slots
 	}

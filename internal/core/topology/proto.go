@@ -154,6 +154,9 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		}
 	}
 	rule, badRule := partition.Parse(pb.GetPartition())
+	if pb.GetShards() != 0 {
+		rule, badRule = partition.Sharded(int(pb.GetShards()))
+	}
 	layout, badLayout := quorum.ParseLayout(pb.GetRegions())
 	if err := cmp.Or(badRule, badLayout); err != nil {
 		return Namespace{}, fmt.Errorf("namespace %s: %w", pb.GetName(), err)
@@ -181,6 +184,7 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 		Feed:           FeedFromProto(pb.GetFeed()),
 		Layout:         layout,
 		Partition:      rule,
+		ShardVnodes:    shardVnodesOf(pb.GetShardVnodes()),
 		ReadOnly:       pb.GetReadOnly(),
 		OneRoundTrip:   pb.GetOneRoundTrip(),
 		ProposerRegion: pb.GetProposerRegion(),
@@ -198,7 +202,9 @@ func NamespaceFromProto(pb *topologyv1.Namespace) (Namespace, error) {
 // Proto converts a namespace to its wire form.
 func (ns Namespace) Proto() *topologyv1.Namespace {
 	rule := ""
-	if ns.Partition.Groups() {
+	if ns.IsSharded() {
+		rule = partition.None.String()
+	} else if ns.Partition.Groups() {
 		rule = ns.Partition.String()
 	}
 	var places []string
@@ -230,6 +236,8 @@ func (ns Namespace) Proto() *topologyv1.Namespace {
 		Regions:         ns.Layout.String(),
 		Places:          places,
 		Partition:       rule,
+		Shards:          uint32(ns.Partition.Shards()),
+		ShardVnodes:     ns.ShardVnodes.All(),
 		ReadOnly:        ns.ReadOnly,
 		OneRoundTrip:    ns.OneRoundTrip,
 		ProposerRegion:  ns.ProposerRegion,

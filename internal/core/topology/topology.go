@@ -167,6 +167,8 @@ type Topology struct {
 	namespaces    *namespaceIndex
 	// holders is nil while the topology is being changed.
 	holders *holders
+	// shardProposers has the result of spreadProposers for the identifiers of sharded namespaces.
+	shardProposers *sync.Map
 	// userViews has what users see of the topology.
 	userViews *userViews
 	// ringSum and restSum are parts of the checksum; see sum. rest is what restSum was made of.
@@ -225,7 +227,7 @@ func (t *Topology) index() {
 
 // indexRest builds the indexes of everything except the vnodes.
 func (t *Topology) indexRest() {
-	t.holders, t.userViews = &holders{}, &userViews{}
+	t.holders, t.userViews, t.shardProposers = &holders{}, &userViews{}, &sync.Map{}
 	t.byIncarnation = make(map[uint64]*Node, len(t.Nodes))
 	for i := range t.Nodes {
 		t.byIncarnation[t.Nodes[i].Incarnation] = &t.Nodes[i]
@@ -280,6 +282,9 @@ func (t *Topology) Resolve(name string) *Node {
 // VnodeOf returns the vnode of a key, which is that of its partition key. A nil namespace stands for one without a partition rule.
 // REQUIRES: t.Formed().
 func (t *Topology) VnodeOf(ns *Namespace, key []byte) uint32 {
+	if ns != nil && ns.ShardVnodes != "" {
+		return ns.ShardVnodes.Of(ns.Partition.ShardOf(key))
+	}
 	if ns != nil {
 		key, _ = ns.Partition.Of(key)
 	}

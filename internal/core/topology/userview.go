@@ -64,6 +64,7 @@ func (t *Topology) seen(r *UserRights) *Topology {
 	}
 	v := *t
 	v.Access, v.Partial, v.holders, v.userViews = nil, true, &holders{}, &userViews{}
+	v.shardProposers = &sync.Map{}
 	v.Links = Convert(t.Links, func(l Link) Link {
 		l.Route.Token = ""
 		return l

@@ -22,6 +22,8 @@ const (
 	VersionMembership = VersionConversions
 	// VersionRedis8: nodes know the commands of Redis 8 and Valkey 9, and what these store.
 	VersionRedis8 = VersionConversions
+	// VersionShards: nodes know sharded namespaces, and the locks of transactions across partitions.
+	VersionShards = VersionConversions
 	// MaxVersion is the highest one that this software supports.
 	MaxVersion = VersionConversions
 )

@@ -48,7 +48,7 @@ func Parse(name string) (_ Number, ok bool) {
 
 // In reports whether a namespace has databases besides 0. With another partition rule, their prefixes would change the partitions of keys.
 func In(ns *topology.Namespace) bool {
-	return ns != nil && ns.HasHeads() && slices.Contains([]string{"none", "tag"}, ns.Partition.String())
+	return ns != nil && ns.HasHeads() && (ns.Partition.IsKeyspace() || ns.Partition.String() == "tag")
 }
 
 // Within returns Only for database 0 of a namespace that has no others, and otherwise n.

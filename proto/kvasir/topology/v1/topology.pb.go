@@ -1221,8 +1221,13 @@ type Namespace struct {
 	// The identifier of the first of its predecessors, or 0.
 	Origin uint32 `protobuf:"varint,32,opt,name=origin,proto3" json:"origin,omitempty"`
 	// Absent unless it has a standby, or is one.
-	Standby       *Standby `protobuf:"bytes,33,opt,name=standby,proto3" json:"standby,omitempty"`
-	NChoice       NChoice  `protobuf:"varint,34,opt,name=n_choice,json=nChoice,proto3,enum=kvasir.topology.v1.NChoice" json:"n_choice,omitempty"`
+	Standby *Standby `protobuf:"bytes,33,opt,name=standby,proto3" json:"standby,omitempty"`
+	NChoice NChoice  `protobuf:"varint,34,opt,name=n_choice,json=nChoice,proto3,enum=kvasir.topology.v1.NChoice" json:"n_choice,omitempty"`
+	// Unless this is 0, the keys are divided into so many shards, and partition is "none". A client that ignores shards may send each
+	// request to any node.
+	Shards uint32 `protobuf:"varint,35,opt,name=shards,proto3" json:"shards,omitempty"`
+	// The vnode of each shard.
+	ShardVnodes   []uint32 `protobuf:"varint,36,rep,packed,name=shard_vnodes,json=shardVnodes,proto3" json:"shard_vnodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1493,6 +1498,20 @@ func (x *Namespace) GetNChoice() NChoice {
 		return x.NChoice
 	}
 	return NChoice_N_CHOICE_UNSPECIFIED
+}
+
+func (x *Namespace) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *Namespace) GetShardVnodes() []uint32 {
+	if x != nil {
+		return x.ShardVnodes
+	}
+	return nil
 }
 
 // Standby is the role of a namespace in a pair with one of another cluster.
@@ -3781,7 +3800,8 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xeb\t\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xa6\n" +
+	"\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\f\n" +
@@ -3820,7 +3840,9 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\x05floor\x18\x1f \x01(\x06R\x05floor\x12\x16\n" +
 	"\x06origin\x18  \x01(\rR\x06origin\x125\n" +
 	"\astandby\x18! \x01(\v2\x1b.kvasir.topology.v1.StandbyR\astandby\x126\n" +
-	"\bn_choice\x18\" \x01(\x0e2\x1b.kvasir.topology.v1.NChoiceR\anChoice\"\xcb\x01\n" +
+	"\bn_choice\x18\" \x01(\x0e2\x1b.kvasir.topology.v1.NChoiceR\anChoice\x12\x16\n" +
+	"\x06shards\x18# \x01(\rR\x06shards\x12!\n" +
+	"\fshard_vnodes\x18$ \x03(\rR\vshardVnodes\"\xcb\x01\n" +
 	"\aStandby\x124\n" +
 	"\x04role\x18\x01 \x01(\x0e2 .kvasir.topology.v1.Standby.RoleR\x04role\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12\x1e\n" +
