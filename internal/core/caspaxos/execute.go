@@ -27,7 +27,7 @@ func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes
 	if c.Step != NoStep || c.Verb == Settle || c.Verb == Restore {
 		return row.idempotent(c, version)
 	}
-	if o, known := s.recall(c); known {
+	if o, known := s.Recall(c); known {
 		if c.Verb == Commit && o.Verdict != Applied && o.Number < int64(len(c.Parts)) {
 			row = rows(c.Parts[o.Number].Key)
 		}
@@ -76,9 +76,9 @@ func (s *State) Try(c *Change, version record.Version) (Outcome, record.Record) 
 	return o, s.rec
 }
 
-// recall returns the outcome of an earlier attempt, or RequestForgotten. It reports false if there was none. A program that only
+// Recall returns the outcome of an earlier attempt, or RequestForgotten. It reports false if there was none. A program that only
 // reads is noted if it was large, and runs again if it is not found.
-func (s *State) recall(c *Change) (_ Outcome, known bool) {
+func (s *State) Recall(c *Change) (_ Outcome, known bool) {
 	if c.ReadOnly && (c.ID == 0 || !s.found.MayLock) {
 		return Outcome{}, false
 	}

@@ -114,6 +114,12 @@ func (s *State) CarriedBytes() int {
 	return s.carried.OverwrittenBytes()
 }
 
+// Current returns the key as the changes so far have left it.
+func (s *State) Current() record.Record { return s.rec }
+
+// Restamp gives the last write of the key another version. That is for a state which no round will store.
+func (s *State) Restamp(version record.Version) { s.rec.Ledger.Written = version }
+
 // Changed reports whether the key has to be written.
 func (s *State) Changed() bool { return s.changed }
 

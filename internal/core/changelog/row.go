@@ -53,6 +53,8 @@ type Row struct {
 	WithoutValue bool
 	// Lock is the version of a transaction lock that will write the key, or 0.
 	Lock hlc.Timestamp
+	// LocksPartition says that the key is the lock of a whole partition. Its writes then stand for those of other keys in the same round.
+	LocksPartition bool
 	// Note is the encoded Note of a Paxos round, or nil.
 	Note []byte
 }
@@ -122,9 +124,10 @@ func Compare(a, b *Row) int {
 const (
 	format = 1
 
-	flagLate         = 1
-	flagRestored     = 2
-	flagWithoutValue = 4
+	flagLate           = 1
+	flagRestored       = 2
+	flagWithoutValue   = 4
+	flagLocksPartition = 8
 )
 
 // ErrCorrupt marks bytes that are no row.
@@ -132,7 +135,7 @@ var ErrCorrupt = errors.New("corrupt row of a log")
 
 // AppendContent appends the encoded content of a row to dst.
 func (r *Row) AppendContent(dst []byte) []byte {
-	flags := flag(r.Late, flagLate) | flag(r.Restored, flagRestored) | flag(r.WithoutValue, flagWithoutValue)
+	flags := flag(r.Late, flagLate) | flag(r.Restored, flagRestored) | flag(r.WithoutValue, flagWithoutValue) | flag(r.LocksPartition, flagLocksPartition)
 	dst = append(binary.BigEndian.AppendUint16(append(dst, format, flags), r.Slots), r.Need)
 	return record.Append(varint.AppendBytes(binary.AppendUvarint(dst, uint64(r.Lock)), r.Note), r.Record)
 }
@@ -145,7 +148,7 @@ func Decode(vnode uint32, at hlc.Timestamp, key, content []byte) (*Row, error) {
 	flags, in := content[1], varint.Reader{Rest: content[5:]}
 	r := &Row{
 		Vnode: vnode, Time: at, Key: key, Slots: binary.BigEndian.Uint16(content[2:]), Need: content[4],
-		Late: flags&flagLate != 0, Restored: flags&flagRestored != 0, WithoutValue: flags&flagWithoutValue != 0,
+		Late: flags&flagLate != 0, Restored: flags&flagRestored != 0, WithoutValue: flags&flagWithoutValue != 0, LocksPartition: flags&flagLocksPartition != 0,
 		Lock: hlc.Timestamp(in.Number()), Note: in.Bytes(),
 	}
 	var err error

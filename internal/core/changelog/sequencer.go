@@ -84,7 +84,7 @@ func withoutFailed(effects []Effect) []Effect {
 }
 
 // complete adds the other writes of the transactions that the watermark is about to pass. A write from a row that was read has none
-// that are missing. One from a later row may have: in that row's round, if the round carries it, and under locks that a majority first
+// that are missing. One from a later row may have: in that row's round, if the round carries it or unlocks its partition, and under locks that a majority first
 // logged between read and that row.
 func complete(effects []Effect, read hlc.Timestamp, logs Lookahead) (_ []Effect, carriedUntil hlc.Timestamp, _ error) {
 	next, evaluated := Before(read, MaxRound), map[string]hlc.Timestamp{}
@@ -130,7 +130,7 @@ func (s *relatedRows) of(effects []Effect) (rows []*Row, _ error) {
 		if e.AfterLock {
 			until = max(until, e.Row.Time)
 		}
-		if ballot := e.Row.Record.Version; e.Found && !s.rounds[ballot] {
+		if ballot := e.Row.Record.Version; (e.Found || e.Row.LocksPartition) && !s.rounds[ballot] {
 			round, err := s.logs.Round(e.Row)
 			if err != nil {
 				return nil, err

@@ -88,8 +88,10 @@ func (r *Round) Keep() {
 	}
 }
 
-// cacheable reports whether a key is that of a user or of a page. Segments are written outside of rounds.
-func cacheable(key []byte) bool { return !bytes.HasPrefix(key, []byte(reserved)) || IsPage(key) }
+// cacheable reports whether a key is that of a user, a page or a Holder. Segments are written outside of rounds.
+func cacheable(key []byte) bool {
+	return !bytes.HasPrefix(key, []byte(reserved)) || IsPage(key) || IsHolderKey(key)
+}
 
 // Create says that a page has a number which was never used, so that the round need not ask a replica for it.
 func (r *Round) Create(page []byte) {

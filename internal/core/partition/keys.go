@@ -13,6 +13,7 @@ import (
 //	reserved 'c' id(12) number(8) partition key    a page of a Compound
 //	reserved 'h' partition key                     the head
 //	reserved 'l' partition key                     the Lock of a large program
+//	reserved 'm' partition key                     the Holder of a transaction's lock
 //	reserved 'r' time(8) partition key             a page of the ledger
 //	reserved 's' log(8) number(4) partition key    a segment of a Log
 //	reserved 't' partition key                     the RangeTombstones
@@ -21,6 +22,7 @@ const (
 	pagePrefix       = reserved + "c"
 	headPrefix       = reserved + "h"
 	lockPrefix       = reserved + "l"
+	holderPrefix     = reserved + "m"
 	ledgerPrefix     = reserved + "r"
 	segmentPrefix    = reserved + "s"
 	tombstonesPrefix = reserved + "t"
@@ -37,6 +39,19 @@ func LockKey(head []byte) []byte { return append([]byte(lockPrefix), OfHead(head
 
 // IsLock reports whether a key of a namespace with heads is that of a Lock.
 func IsLock(key []byte) bool { return bytes.HasPrefix(key, []byte(lockPrefix)) }
+
+// HolderKey returns the key of the Holder of the partition with a head.
+func HolderKey(head []byte) []byte { return append([]byte(holderPrefix), OfHead(head)...) }
+
+// IsHolderKey reports whether a key of a namespace with heads is that of a Holder.
+func IsHolderKey(key []byte) bool { return bytes.HasPrefix(key, []byte(holderPrefix)) }
+
+// IsAnyLock reports whether a key of a namespace with heads is that of a Lock or a Holder.
+func IsAnyLock(key []byte) bool { return IsLock(key) || IsHolderKey(key) }
+
+// CoordinatorKey stands in the place of a head for the programs that use several partitions. Nothing is stored under it. Its partition is
+// that of HeadKey(nil), whose proposer coordinates them.
+var CoordinatorKey = []byte(reserved + "x")
 
 // TombstonesKey returns the key of the RangeTombstones of the partition with a head.
 func TombstonesKey(head []byte) []byte { return append([]byte(tombstonesPrefix), OfHead(head)...) }

@@ -57,13 +57,26 @@ func decodeLock(b []byte) Lock {
 	return l
 }
 
-// Lock returns the row of the lock among those of a head, and whether the partition is locked. A head always carries a lock that is held.
+// Locks returns the rows of the Lock and of the Holder among those of a head. A head always carries those that are held.
+func (rows Rows) Locks() Rows {
+	first, _ := slices.BinarySearchFunc(rows, []byte(lockPrefix), func(r Row, prefix []byte) int { return bytes.Compare(r.Key, prefix) })
+	end := first
+	for end < len(rows) && IsAnyLock(rows[end].Key) {
+		end++
+	}
+	return rows[first:end:end]
+}
+
+// IsHeld reports whether a row of Locks locks its partition.
+func (r Row) IsHeld() bool { return record.Lasts(r.Record) }
+
+// Lock returns the row of the Lock among those of a head, and whether it is held.
 func (rows Rows) Lock() (_ Row, held bool) {
-	i, _ := slices.BinarySearchFunc(rows, []byte(lockPrefix), func(r Row, prefix []byte) int { return bytes.Compare(r.Key, prefix) })
-	if i == len(rows) || !IsLock(rows[i].Key) {
+	locks := rows.Locks()
+	if len(locks) == 0 || !IsLock(locks[0].Key) {
 		return Row{}, false
 	}
-	return rows[i], record.Lasts(rows[i].Record)
+	return locks[0], locks[0].IsHeld()
 }
 
 // HasCommittedLock reports whether the rows of a head show that a redo log is being rolled forward.
@@ -118,6 +131,7 @@ func (r *Round) force(w Write, version record.Version) {
 		c.Verb = caspaxos.Delete
 	}
 	row.Try(&c, version)
+	row.found.NoRoom = r.Found.NoRoom // for the later changes of the round
 }
 
 // redo applies the writes of a segment. They replace whole values, so the round needs none of the old ones.
@@ -166,7 +180,7 @@ func (r *Round) advance(row Row, version record.Version) {
 	}
 	if lock.Next < lock.Log.Segments && !(mutant.On("redo-ends-early") && r.Commit == nil) {
 		next.Value = lock.encode()
-	} else if !mutant.On("redo-not-noted") {
+	} else if lock.Request != (record.Transaction{}) && !mutant.On("redo-not-noted") { // only its home notes a program across partitions
 		r.head.Remember(lock.Request, caspaxos.Outcome{Verdict: lock.Verdict, Reply: lock.Reply}, version)
 	}
 	r.force(next, version)

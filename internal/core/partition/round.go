@@ -62,6 +62,9 @@ type Round struct {
 	sizeBytes int
 	// redone is set if the round is a step of a large program.
 	redone bool
+	// locked is set while a large program has the partition, and holder while a transaction has.
+	locked bool
+	holder *Holder
 	err    error
 }
 
@@ -112,12 +115,14 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 	r.head = r.Found.State(r.ballot.Time.Millis())
 	r.loadUndecided()
 	lock, locked := r.carried.Lock()
+	r.locked, r.holder = locked, r.carried.Holder()
 	if r.redone = locked; locked && !r.head.Postpones(0, r.sizeBytes) {
 		r.advance(lock, versions[0])
 	}
 	p.Outcomes, p.Locker = make([]caspaxos.Outcome, len(changes)), -1
 	for i := 0; i < len(changes) && r.err == nil; i++ {
-		if locked || p.Locker >= 0 || r.Cleared || r.head.Postpones(i, r.sizeBytes) {
+		waits := r.locked || r.holder != nil && !r.holder.Admits(&changes[i])
+		if waits || p.Locker >= 0 || r.Cleared || r.head.Postpones(i, r.sizeBytes) {
 			p.Outcomes[i].Verdict = caspaxos.Postponed
 		} else if p.Outcomes[i] = r.execute(&changes[i], versions[i]); p.Outcomes[i].Verdict == caspaxos.NeedsLock {
 			r.lock(&changes[i], versions[i])
@@ -171,12 +176,17 @@ func (r *Round) carryLeftOut() error {
 
 func (r *Round) execute(c *caspaxos.Change, version record.Version) caspaxos.Outcome {
 	var o caspaxos.Outcome
-	if IsClearingCopy(c) {
+	switch {
+	case IsStep(c):
+		o = r.step(c, version)
+	case IsClearingCopy(c):
 		o = r.copyClearing(c, version)
-	} else {
+	default:
 		o = r.head.Execute(c, version, r.state, MaxReplyBytes)
 	}
-	r.noteClearing(c, version)
+	if !r.Cleared {
+		r.noteClearing(c, version)
+	}
 	for _, row := range r.touched {
 		if row.Changed() {
 			size := len(row.carried.Key) + record.MaxHeaderLen + row.SizeBytes()
@@ -273,7 +283,7 @@ func (r *Round) written() (rows Rows, values bool) {
 			}
 			next.Note = note.Encode()
 		}
-		rows, values = append(rows, next), values || row.Changed() && row.SizeBytes() > 0
+		rows, values = append(rows, next), values || row.Changed() && row.SizeBytes() > 0 && !IsHolderKey(next.Key)
 	}
 	return rows, values
 }
@@ -286,13 +296,12 @@ func (r *Round) encode(rows Rows, along bool) (payload []byte, leftOut [][]byte)
 		after = r.Found.Record.Version.Time
 	}
 	payload = make([]byte, 0, rows.BytesAfter(after))
-	_, locked := rows.Lock()
 	for _, row := range rows {
 		if row.Time() != r.ballot.Time {
 			row.Note = nil
 		}
 		switch {
-		case row.Time() == r.ballot.Time || locked && IsLock(row.Key):
+		case row.Time() == r.ballot.Time || IsAnyLock(row.Key) && row.IsHeld():
 			payload = row.Append(payload)
 		case row.Time() <= r.Flushed || mutant.On("rows-not-carried"):
 		case along:

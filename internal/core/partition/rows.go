@@ -158,7 +158,11 @@ func LogRows(vnode uint32, head record.Record) (out []changelog.Row, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, changelog.NewRow(vnode, r.Key, rec, r.Note))
+		row := changelog.NewRow(vnode, r.Key, rec, r.Note)
+		if IsHolderKey(r.Key) {
+			logHolder(&row, rec)
+		}
+		out = append(out, row)
 	}
 	return out, err
 }

@@ -122,6 +122,7 @@ type Coordinator struct {
 	backlog            backlog
 	resolved           resolvedTxns
 	resolveBatcher     resolveBatcher
+	cross              crossQueues
 	confirmations      confirmations
 	rounds             *roundMetrics
 	hot, hotPartitions hotKeys
@@ -162,6 +163,7 @@ func New(cfg Config) *Coordinator {
 	c.traces.byID = map[uint64]*trace{}
 	c.queues.waiting, c.queues.blocked, c.resolved.cleaning = map[namespacedKey][]*keyChange{}, map[namespacedKey]*lockWaiters{}, map[namespacedKey]bool{}
 	c.queues.idle, c.backlog.bytes = map[namespacedKey]*run{}, map[namespacedKey]int64{}
+	c.cross.byNamespace, c.cross.running, c.cross.refusing = map[uint32]*crossQueue{}, map[uint64]bool{}, map[uint32][]byte{}
 	c.known.byKey, c.known.limit = map[namespacedKey]*knownRegister{}, usualKnownBytes
 	c.rounds = newRoundMetrics(cfg.Metrics)
 	cfg.Metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/twophase"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -19,10 +20,13 @@ import (
 // This file has what a program can do to a whole partition in constant time: count its keys, pick one, and clear it. The rules are those of
 // internal/core/census/DESIGN.md.
 
-// wholePartition returns the rows of the round, or nil unless the program runs in a round of a namespace that is one partition.
+// Confine makes Count and Sample answer for the shard of the round alone.
+func (tx *Tx) Confine() { tx.isConfined = true }
+
+// wholePartition returns the rows of the round, or nil unless the program runs in a round that has all the keys that it asks about.
 func (tx *Tx) wholePartition() *roundRows {
 	inRound, ok := tx.rows.(partitionTx)
-	if !ok || tx.namespace.Partition != partition.None {
+	if !ok || tx.namespace.Partition != partition.None && !tx.isConfined {
 		return nil
 	}
 	return inRound.rows
@@ -31,6 +35,12 @@ func (tx *Tx) wholePartition() *roundRows {
 // Clear deletes all keys of users in some ranges by range tombstones. It reports false if this is not possible here.
 // REQUIRES: the program writes nothing afterwards.
 func (tx *Tx) Clear(ranges []partition.KeyRange) (cleared bool, _ error) {
+	if shards, ok := tx.rows.(*twophase.Rows); ok {
+		if !shards.Clear(ranges) {
+			return false, errProgramEnded
+		}
+		return true, nil
+	}
 	rows := tx.wholePartition()
 	if rows == nil {
 		return false, nil
@@ -43,21 +53,21 @@ func (tx *Tx) Clear(ranges []partition.KeyRange) (cleared bool, _ error) {
 	return true, err
 }
 
-// recentRows returns the rows of users that a majority may not have stored yet, as the program sees them. The stored rows of these keys do not count.
-func (tx *Tx) recentRows(rows *roundRows) (recent []census.Row, _ error) {
-	round := rows.round
-	for _, row := range round.Carried() {
-		isFlushed := row.Time() <= round.Flushed
-		if isFlushed || partition.IsReserved(row.Key) || round.Changes(row.Key) {
+// recentRows returns the rows of users that a majority may not have stored yet, as the program sees them. The stored rows of these keys do not
+// count. They are those of a head that are not flushed, and those that have changed since.
+func (tx *Tx) recentRows(head partition.Rows, flushed hlc.Timestamp, changed partition.Changed, nowMillis int64) (recent []census.Row, _ error) {
+	for _, row := range head {
+		isFlushed := flushed != 0 && row.Time() <= flushed
+		if isFlushed || partition.IsReserved(row.Key) || changed.Changes(row.Key) {
 			continue
 		}
 		rec, err := row.Decode()
 		if err != nil {
 			return nil, err
 		}
-		recent = append(recent, census.Row{Key: row.Key, HasValue: rec.IsLive(rows.nowMillis()), ExpiresAt: rec.ExpiresAt})
+		recent = append(recent, census.Row{Key: row.Key, HasValue: rec.IsLive(nowMillis), ExpiresAt: rec.ExpiresAt})
 	}
-	for _, key := range slices.Sorted(round.Added()) {
+	for _, key := range slices.Sorted(changed.Added()) {
 		if partition.IsReserved([]byte(key)) {
 			continue
 		}
@@ -70,19 +80,69 @@ func (tx *Tx) recentRows(rows *roundRows) (recent []census.Row, _ error) {
 	return recent, nil
 }
 
+func (tx *Tx) recentInRound(rows *roundRows) ([]census.Row, error) {
+	return tx.recentRows(rows.round.Carried(), rows.round.Flushed, rows.round, rows.nowMillis())
+}
+
 func (r *roundRows) nowMillis() int64 { return r.prepare.now.Millis() }
 
 // Count returns tallies that add up to those of the keys of users, after the writes of the program so far. Each has a key of its section. It
 // reports false if they cannot be known without a scan.
 func (tx *Tx) Count() (tallies []census.SectionTally, known bool, _ error) {
+	if shards, ok := tx.rows.(*twophase.Rows); ok {
+		return tx.countShards(shards)
+	}
 	rows := tx.wholePartition()
 	if rows == nil {
 		return nil, false, nil
 	}
-	recent, err := tx.recentRows(rows)
+	recent, err := tx.recentInRound(rows)
 	if err != nil {
 		return nil, false, err
 	}
+	tallies, known, err = rows.count(recent, rows.round.Carried())
+	if err != nil {
+		rows.failure = err
+		return nil, false, errProgramEnded
+	}
+	return tallies, known, nil
+}
+
+// countShards is Count within a transaction across shards.
+func (tx *Tx) countShards(rows *twophase.Rows) (all []census.SectionTally, known bool, _ error) {
+	shards, ok := rows.Partitions()
+	if !ok {
+		return nil, false, errProgramEnded
+	}
+	var heads partition.Rows
+	for _, shard := range shards {
+		heads = append(heads, shard.Head...)
+	}
+	recent, err := tx.recentRows(heads, 0, rows, rows.NowMillis())
+	if err != nil {
+		return nil, false, err
+	}
+	rule, byShard := tx.namespace.Partition, map[int][]census.Row{}
+	for _, row := range recent {
+		byShard[rule.ShardOf(row.Key)] = append(byShard[rule.ShardOf(row.Key)], row)
+	}
+	for _, shard := range shards {
+		var tallies []census.SectionTally
+		store := shard.Store.(*rowStore)
+		err := store.read(func() (err error) {
+			tallies, known, err = store.rows.count(byShard[rule.ShardOf(shard.HeadKey)], shard.Head)
+			return err
+		})
+		if err != nil || !known { // after a failure, the scan fails, too
+			return nil, false, nil
+		}
+		all = append(all, tallies...)
+	}
+	return all, true, nil
+}
+
+// count is Count for one partition, with the recent rows and the rows of its head.
+func (r *rowReader) count(recent []census.Row, head partition.Rows) (tallies []census.SectionTally, known bool, _ error) {
 	q := &partition.Query{Census: true}
 	for _, row := range recent {
 		if !mutant.On("recent-rows-counted-twice") {
@@ -95,15 +155,11 @@ func (tx *Tx) Count() (tallies []census.SectionTally, known bool, _ error) {
 	if len(firstKeys(q.Keys)) < len(q.Keys) {
 		return nil, false, nil
 	}
-	stored, err := rows.agreedCensus(q)
-	if err != nil {
-		rows.failure = err
-		return nil, false, errProgramEnded
-	}
+	stored, err := r.agreedCensus(q, head.RangeTombstones().Latest())
 	for _, t := range stored.GetTallies() {
 		tallies = append(tallies, census.SectionTally{Start: t.Start, Tally: census.Tally{Keys: t.Keys, Expiring: t.Expiring, ExpirySum: t.ExpirySum}})
 	}
-	return tallies, stored != nil, nil
+	return tallies, stored != nil, err
 }
 
 const (
@@ -112,8 +168,8 @@ const (
 	censusPause = time.Millisecond
 )
 
-// agreedCensus returns the census on which a majority agrees, or nil (rules 2 and 3).
-func (r *roundRows) agreedCensus(q *partition.Query) (*replicav1.Census, error) {
+// agreedCensus returns the census on which a majority agrees, or nil (rules 2 and 3). Its replicas must have the range tombstones of a time.
+func (r *rowReader) agreedCensus(q *partition.Query, cleared hlc.Timestamp) (*replicav1.Census, error) {
 	for try := range censusTries {
 		first := r.prepare
 		p, err := first.c.newPreparePhase(r.run, first.topology, first.namespace, first.key, record.Version{}, first.now, nil)
@@ -135,7 +191,7 @@ func (r *roundRows) agreedCensus(q *partition.Query) (*replicav1.Census, error) 
 				return nil, tooLow(latest)
 			}
 		}
-		if agreed := r.agreement(p); agreed != nil {
+		if agreed := agreement(p, cleared); agreed != nil {
 			return agreed, nil
 		}
 	}
@@ -143,8 +199,7 @@ func (r *roundRows) agreedCensus(q *partition.Query) (*replicav1.Census, error) 
 }
 
 // agreement returns the census that the replies of a majority of the slots have, or nil.
-func (r *roundRows) agreement(p *preparePhase) *replicav1.Census {
-	cleared := r.round.Carried().RangeTombstones().Latest()
+func agreement(p *preparePhase, cleared hlc.Timestamp) *replicav1.Census {
 	var votes []*replicav1.Census
 	for _, reply := range p.pages {
 		if reply.page.GetCensus() != nil && reply.node == p.slots[reply.slot].Read && hlc.Timestamp(reply.page.GetCleared()) >= cleared {
@@ -178,7 +233,7 @@ func (tx *Tx) Sample(ranges []partition.KeyRange) ([]byte, error) {
 	if rows == nil || tx.c.cfg.Sample == nil {
 		return nil, nil
 	}
-	recent, err := tx.recentRows(rows)
+	recent, err := tx.recentInRound(rows)
 	if err != nil {
 		return nil, err
 	}

@@ -162,6 +162,9 @@ func (h *partitionRegister) awaitRoom() error {
 // would otherwise wait for it. After a failure the head stays open, until the next write, a scan or anti-entropy finds it.
 func (h *partitionRegister) whileIdle() (prune *keyChange) {
 	r := h.proposer
+	if h.holder != nil && !h.locked {
+		return h.awaitStep()
+	}
 	if !h.open || mutant.On("heads-stay-open") {
 		return nil
 	}

@@ -34,7 +34,10 @@ type largeProgram struct {
 	namespace string
 	program   []byte
 	readOnly  bool
-	cfg       workspace.Config
+	// home is the head of the partition that has its attachments. crosses is set if a transaction has locked its partitions instead.
+	home    []byte
+	crosses bool
+	cfg     workspace.Config
 }
 
 // noteLock notes what a decided round has done to the lock of the partition.
@@ -50,8 +53,8 @@ func (o partitionRound) noteLock() {
 	if i := o.rows.locker; i >= 0 {
 		c := o.changes[i]
 		c.Sent = c.Sent || !c.ReadOnly // it may take effect although this attempt is answered before
-		h.next = &largeProgram{c, c.Transaction, c.namespace, c.program, c.ReadOnly, workspace.Config{
-			Rule: p.namespace.Partition, HeadKey: p.key, Head: h.rows, Version: o.versions[i], NoRoom: o.noRoom(),
+		h.next = &largeProgram{c, c.Transaction, c.namespace, c.program, c.ReadOnly, p.key, false, workspace.Config{
+			Rule: p.namespace.Partition, Partitions: []workspace.Partition{{HeadKey: p.key, Head: h.rows, NoRoom: o.noRoom()}}, Version: o.versions[i],
 			NowMillis: max(o.c.cfg.Clock.Now(), o.ballot().Time.Millis(), o.found.Clock.Millis()), MaxBytes: p.topology.Settings.CommandBytes(o.c.cfg.MemoryBytes),
 		}}
 	}
@@ -66,14 +69,15 @@ func (h *partitionRegister) runLarge() {
 	}
 	p, ended, began := h.next, make(chan struct{}), time.Now()
 	var o caspaxos.Outcome
-	var log partition.Log
+	var logs []partition.Log
 	var err error
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go func() {
 		defer r.wake()
 		defer close(ended)
-		o, log, err = r.c.execute(ctx, h.ns, p)
+		p.cfg.Partitions[0].Store = r.c.newRowStore(ctx, h.ns, p.home)
+		o, logs, err = r.c.execute(ctx, h.ns, p)
 	}()
 	for h.next = nil; !isClosed(ended); r.wait(time.Now().Add(busyNotice / 4)) {
 		if r.refuseWaiting(); r.c.cfg.Refuse() != nil {
@@ -89,7 +93,7 @@ func (h *partitionRegister) runLarge() {
 	case err != nil:
 		r.failIf(func(c *keyChange) bool { return c == p.change }, unavailable(err))
 	case o.Verdict != caspaxos.Blocked:
-		h.commit = &partition.Commit{Of: p.cfg.Version, Lock: partition.Lock{Request: p.request, Verdict: o.Verdict, Reply: o.Reply, Log: log}}
+		h.commit = &partition.Commit{Of: p.cfg.Version, Lock: partition.Lock{Request: p.request, Verdict: o.Verdict, Reply: o.Reply, Log: logs[0]}}
 		h.ran = new(p.request)
 		r.c.rounds.large.Inc()
 	case waits >= 0:
@@ -116,10 +120,14 @@ const busyNotice = 500 * time.Millisecond
 // they would give up, or turn to another proposer, which would end the program (rule 5).
 func (r *proposer) refuseWaiting() {
 	soon := time.Now().Add(busyNotice)
-	due := func(c *keyChange) bool { return c.deadline.Before(soon) }
+	due := func(c *keyChange) bool { return c.deadline.Before(soon) || c.mayNotWait(holderPatience) }
 	r.changes = append(r.changes, r.c.queues.takeIf(r.at, due)...)
-	r.failIf(due, kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "the partition is running a large command, script or transaction: try again").
-		With(kverror.DetailBusy, true).RetryIn(50*time.Millisecond))
+	r.failIf(due, errBusy())
+}
+
+func errBusy() error {
+	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "the partition is running a large command, script or transaction: try again").
+		With(kverror.DetailBusy, true).RetryIn(50 * time.Millisecond)
 }
 
 func busy(err error) bool {
@@ -131,20 +139,20 @@ var maxLockReplyBytes = metamorphic.Limit("coordinator.maxLockReplyBytes", 4<<10
 
 // execute runs a large program, and stages its writes and its reply. A node runs one at a time, because each may take its share of the
 // memory.
-func (c *Coordinator) execute(ctx context.Context, ns *topology.Namespace, p *largeProgram) (o caspaxos.Outcome, log partition.Log, err error) {
+func (c *Coordinator) execute(ctx context.Context, ns *topology.Namespace, p *largeProgram) (o caspaxos.Outcome, logs []partition.Log, err error) {
+	logs = make([]partition.Log, len(p.cfg.Partitions))
 	var turn fairqueue.Ticket[uint32]
 	if !c.large.Acquire(&turn, ns.ID, 1, ctx.Done()) {
-		return o, log, ctx.Err()
+		return o, logs, ctx.Err()
 	}
 	defer c.large.Leave(&turn)
-	store := c.newRowStore(ctx, ns, p.cfg.HeadKey)
+	store := c.newRowStore(ctx, ns, p.home)
 	program, err := store.detached(p.program)
 	if err != nil || program == nil {
-		return caspaxos.Outcome{Verdict: caspaxos.Declined}, log, err
+		return caspaxos.Outcome{Verdict: caspaxos.Declined}, logs, err
 	}
-	p.cfg.Store = store
-	o, log, err = workspace.Run(p.cfg, func() uint64 { return rand.Uint64N(partition.ExpiringLogs) }, func(w *workspace.Workspace) (caspaxos.Verdict, []byte) {
-		return c.interpret(ctx, p.namespace, program, &Tx{c: c, rows: largeTx{w}, topology: c.cfg.Fence.Topology(), namespace: ns, register: p.cfg.HeadKey, readOnly: p.readOnly, largeBytes: p.cfg.MaxBytes})
+	o, logs, err = workspace.Run(p.cfg, func() uint64 { return rand.Uint64N(partition.ExpiringLogs) }, func(w *workspace.Workspace) (caspaxos.Verdict, []byte) {
+		return c.interpret(ctx, p.namespace, program, &Tx{c: c, rows: largeTx{w}, topology: c.cfg.Fence.Topology(), namespace: ns, register: p.home, crosses: p.crosses, readOnly: p.readOnly, largeBytes: p.cfg.MaxBytes})
 	})
 	if o.Verdict == caspaxos.TooLarge {
 		o.Reply = []byte{1} // that tells it from the verdict of a round
@@ -152,7 +160,7 @@ func (c *Coordinator) execute(ctx context.Context, ns *topology.Namespace, p *la
 	if err = cmp.Or(ctx.Err(), err); err == nil && len(o.Reply) > maxLockReplyBytes {
 		o.Reply, err = store.attach(o.Reply)
 	}
-	return o, log, err
+	return o, logs, err
 }
 
 // rowStore reads and stages the stored rows of a partition outside of rounds. It is the workspace.Store of a large program.
@@ -189,17 +197,25 @@ func (s *rowStore) Own(key []byte) (encoded []byte) {
 
 // Majority implements workspace.Store.
 func (s *rowStore) Majority(q *partition.Query) (page partition.Page, err error) {
-	err = s.persist(func(r *run) error {
+	err = s.read(func() (err error) {
+		page, err = s.rows.askAgain(q)
+		return err
+	})
+	return page, err
+}
+
+// read calls a function that uses s.rows, which then has the present topology.
+func (s *rowStore) read(ask func() error) error {
+	return s.persist(func(r *run) error {
 		t, ns, err := s.c.sameNamespace(s.ns)
 		if err == nil {
 			s.rows.prepare, err = s.c.newPreparePhase(r, t, ns, s.head, record.Version{}, hlc.At(s.c.cfg.Clock.Now()), nil)
 		}
 		if err == nil {
-			page, err = s.rows.askAgain(q)
+			err = ask()
 		}
 		return err
 	})
-	return page, err
 }
 
 // Stage implements workspace.Store.

@@ -203,8 +203,10 @@ func (c *Coordinator) pollRows(r *run, ns *topology.Namespace, head []byte, q *p
 		return page, err
 	}
 	ballot := f.Record.Version.Time
-	if lock, held := carried.Lock(); (held || !f.Decided && lock.Time() == ballot && lock.Key != nil) && !mutant.On("partition-lock-ignored") {
-		return page, tooLow(ballot) // a large program may be under way, and only a round can wait for that
+	for _, lock := range carried.Locks() {
+		if (lock.IsHeld() || !f.Decided && lock.Time() == ballot) && !mutant.On("partition-lock-ignored") {
+			return page, tooLow(ballot) // a large program or a transaction may be under way, and only a round can wait for that
+		}
 	}
 	if !f.Decided && len(f.Record.LeftOut()) > 0 && !mutant.On("left-out-rows-read") {
 		return page, tooLow(ballot) // a majority may lack them
@@ -355,19 +357,22 @@ func (s *scan) readPartition(head []byte) error {
 }
 
 // readPartition reads keys that share a partition. It returns nothing if a transaction over several partitions is in the way.
-func (g *getAllRequest) readPartition(r *run, head []byte) ([]keySnapshot, error) {
+func (g *getAllRequest) readPartition(r *run, head []byte, keys [][]byte) ([]keySnapshot, error) {
 	r.payloads = &rpc.ReadAhead{}
 	defer func() { r.payloads.Done(); r.payloads = nil }()
-	q := partition.KeysQuery(txn.MaxBytes, g.keys...)
+	q := partition.KeysQuery(txn.MaxBytes, keys...)
 	page, err := g.c.readThroughLocks(r, g.ns, head, q, hlc.Timestamp(g.GetToken()))
 	if err != nil || page == nil || len(page.Last) > 0 {
 		return nil, cmp.Or(r.payloads.Err(), err)
 	}
-	snapshots := make([]keySnapshot, len(g.keys))
-	for i, key := range g.keys {
+	snapshots := make([]keySnapshot, len(keys))
+	for i, key := range keys {
 		var rec record.Record
 		if at := slices.IndexFunc(page.Rows, func(row partition.Row) bool { return bytes.Equal(row.Key, key) }); at >= 0 {
 			rec = page.records[at]
+		}
+		if rec.Kind == 0 {
+			snapshots[i].forgotten = page.forgotten
 		}
 		if snapshots[i].receipt = page.prepare.receipt(rec.Written()); rec.IsLive(page.now.Millis()) {
 			snapshots[i].value = rec

@@ -38,6 +38,9 @@ type partitionRegister struct {
 	commit *partition.Commit
 	// ran is the request of the last large program. Its verdict is known, so it needs no rows.
 	ran *record.Transaction
+	// holder is the transaction that has locked the partition, or nil. pollAt is when the proposer looks into that next.
+	holder *partition.Holder
+	pollAt time.Time
 }
 
 func (h *partitionRegister) isLocked() bool { return h.locked }
@@ -52,4 +55,5 @@ func (h *partitionRegister) afterRound() {
 	if h.runLarge(); h.locked {
 		h.refuseWaiting()
 	}
+	h.setAside()
 }

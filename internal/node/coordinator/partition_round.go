@@ -62,6 +62,12 @@ func (h *partitionRegister) newRound(o *paxosRound) registerRound {
 		for _, key := range c.keys {
 			declare(key)
 		}
+		if partition.IsStep(&c.Change) {
+			for _, key := range partition.KeysOfStep(&c.Change) {
+				declare(key)
+			}
+			continue
+		}
 		if string(c.Key) != o.at.key {
 			declare(c.Key)
 		}
@@ -80,10 +86,13 @@ func (h *partitionRegister) newRound(o *paxosRound) registerRound {
 	return partitionRound{o, h, rows}
 }
 
-// needsPrepare is true if the round needs rows, the clocks of the replicas for a query, or their word on whether the partition is full.
+// needsPrepare is true if the round needs rows, the clocks of the replicas for a query or a lock, or their word on whether the partition is full.
 func (o partitionRound) needsPrepare() bool {
 	p, c := o.prepare, o.c
-	return len(o.rows.declared.Keys) > 0 || o.head.large || o.head.locked || slices.ContainsFunc(o.changes, func(c *keyChange) bool { return c.query != nil }) ||
+	needsClocks := func(c *keyChange) bool {
+		return c.query != nil || c.Step == caspaxos.Lock && partition.IsStep(&c.Change)
+	}
+	return len(o.rows.declared.Keys) > 0 || o.head.large || o.head.locked || slices.ContainsFunc(o.changes, needsClocks) ||
 		!p.topology.Owns(c.cfg.Self, p.vnode, p.namespace.N) || c.cfg.PartitionFull(storage.Place{Namespace: p.namespace.ID, Vnode: p.vnode}, partition.OfHead(p.key))
 }
 
@@ -233,6 +242,7 @@ func (o partitionRound) learn() error {
 	h.ballot, h.rows, h.open, h.vnode = head.Version, o.rows.carried, head.Kind == record.Value, o.prepare.vnode
 	h.indexed, h.rewrite, h.large, h.failure = true, false, false, nil
 	o.noteLock()
+	h.noteHolder()
 	return o.flushBeforeAnswer()
 }
 
@@ -252,7 +262,7 @@ func (o partitionRound) noRoom() caspaxos.Verdict {
 // updateWaiting is for the rows at which transactions have taken steps.
 func (o partitionRound) updateWaiting() {
 	for _, c := range o.changes {
-		if c.Step == caspaxos.NoStep {
+		if c.Step == caspaxos.NoStep || partition.IsStep(&c.Change) {
 			continue
 		}
 		if rec, err := o.rows.carried.Record(c.Key); err == nil && rec.Version == o.ballot() {
@@ -270,6 +280,9 @@ func (o partitionRound) complete(c *keyChange, d decision) (_ decision, err erro
 	case c.query != nil:
 		page := c.query.Truncate(c.query.Overlay(o.rows.pages[c], o.rows.carried), maxRoundReadBytes) // it may be sent to another node
 		d.rows = &partitionPage{Page: page, now: o.ballot().Time, clock: o.found.Clock, forgotten: o.rows.promise}
+	case d.Verdict == caspaxos.Locked && partition.IsStep(&c.Change):
+		known := o.rows.round.Known(o.rows.carried, &c.Change, o.head.flushed)
+		d.rows = &partitionPage{Page: partition.Page{Rows: known}, now: o.ballot().Time, clock: o.found.Clock}
 	case c.settles() && string(c.Key) != o.at.key:
 		d.record, err = o.rows.carried.Record(c.Key)
 	}

@@ -42,6 +42,8 @@ type keyChange struct {
 	keys    [][]byte
 	query   *partition.Query
 	flush   bool
+	// crosses is set if the change uses several shards. It then goes to the coordinator of their transactions, and its key names its home.
+	crosses bool
 	// term is that of the copier, for the verb Copy.
 	term uint64
 	// resolved are transactions that this node knows to lock no key, for a proposer at another node.
@@ -74,6 +76,12 @@ func (c *keyChange) isLate() bool {
 
 func (c *keyChange) sharesRoundWith(other *keyChange) bool {
 	return c.quorum == other.quorum && (c.Verb == caspaxos.Copy) == (other.Verb == caspaxos.Copy)
+}
+
+func (c *keyChange) releasesLock() bool { return c.Step.ReleasesLock() || c.unlocksPartition() }
+
+func (c *keyChange) unlocksPartition() bool {
+	return c.Step != caspaxos.Lock && partition.IsStep(&c.Change)
 }
 
 func (c *keyChange) settles() bool { return c.Verb == caspaxos.Settle && c.Step == caspaxos.NoStep }

@@ -27,7 +27,7 @@ import (
 
 // forward passes a change to another node if that is the better proposer, and reports whether it has. It does not block.
 func (c *Coordinator) forward(ns *topology.Namespace, register []byte, change *keyChange) bool {
-	hasProposer := ns.Partition.IsHead(register) || change.program != nil || ns.ProposerRegion != ""
+	hasProposer := ns.Partition.IsHead(register) || change.crosses || change.program != nil || ns.ProposerRegion != ""
 	if !hasProposer || change.trace != nil { // only this node can trace a change
 		return false
 	}

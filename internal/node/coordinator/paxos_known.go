@@ -133,7 +133,7 @@ func (c *Coordinator) SharesReads(ns *topology.Namespace, key []byte) bool {
 	head := ns.RegisterOf(key)
 	c.known.mu.Lock()
 	k := c.known.byKey[namespacedKey{ns.ID, string(head)}]
-	quiet := k != nil && k.quiet || k == nil && len(partition.OfHead(head)) == 0 // one of many partitions may not be read again
+	quiet := k != nil && k.quiet || k == nil && ns.Partition.IsKeyspace() // one of many partitions may not be read again
 	c.known.mu.Unlock()
 	return quiet && c.Proposes(ns, head)
 }

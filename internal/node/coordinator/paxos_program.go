@@ -43,7 +43,7 @@ func (c *Coordinator) await(r *run, ns *topology.Namespace, key []byte, change *
 	return d, err
 }
 
-// commitInRound applies a transaction whose keys share a partition.
+// commitInRound applies a transaction whose keys share a partition, or are those of a sharded namespace.
 func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitResponse, error) {
 	all := &keyChange{named: tx.changes[0].named, trace: q.trace.about(tx.keys[0]), Change: caspaxos.Change{
 		Verb: caspaxos.Commit, Parts: make([]caspaxos.Change, len(tx.keys)), Transaction: tx.id, Sent: tx.changes[0].Sent, Age: hlc.Timestamp(q.GetAge()),
@@ -51,6 +51,9 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 	for i, change := range tx.changes {
 		all.Parts[i] = change.Change
 		all.Parts[i].Key = tx.keys[i]
+	}
+	if _, shared := tx.namespace.Partition.OfAll(tx.keys); !shared {
+		all.crosses, all.trace = true, nil
 	}
 	d, err := r.c.await(r, tx.namespace, tx.head, all)
 	if err != nil {
@@ -69,7 +72,8 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 }
 
 // Run has Config.Interpret run a program within a round, and returns its reply. Its writes take effect at most once. The keys are read in
-// advance. They must share a partition, or be one key. If the program is declined, the reply is nil, and nothing was written. commands is
+// advance. Unless the namespace is sharded, they must share a partition, or be one key. A program that uses several shards runs within a
+// transaction across these, unless its only key is the head of one. If the program is declined, the reply is nil, and nothing was written. commands is
 // how many a client has sent, or 0 for work of the node itself.
 // REQUIRES: the namespace is conditional.
 func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
@@ -109,6 +113,12 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	if len(keys) > 0 {
 		register = bytes.Clone(ns.RegisterOf(keys[0]))
 	}
+	mayCross := ns.IsSharded()
+	if len(keys) == 1 && ns.IsSharded() && ns.Partition.IsHead(keys[0]) && commands == 0 {
+		keys, mayCross = nil, false
+	}
+	_, shared := ns.Partition.OfAll(keys)
+	crosses := mayCross && !shared && len(keys) > 0
 	keys = firstKeys(keys[:min(len(keys), caspaxos.MaxKeys)]) // the program reads the others when it needs them
 	for _, key := range keys {
 		if err := checkRawKey(ns, key, true); err != nil {
@@ -121,9 +131,18 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	if program, err = c.shortened(ctx, ns, register, program); err != nil {
 		return nil, nil, err
 	}
-	r.extend()
-	change := &keyChange{program: program, keys: topology.Convert(keys, bytes.Clone), Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()}}}
-	if d, err = c.awaitPatiently(r, ns, register, change); err == nil {
+	keys = topology.Convert(keys, bytes.Clone)
+	var change *keyChange
+	try := func(crosses bool) {
+		r.extend()
+		change = &keyChange{program: program, keys: keys, crosses: crosses, Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()}}}
+		d, err = c.awaitPatiently(r, ns, register, change)
+	}
+	try(crosses)
+	if err == nil && d.Verdict == caspaxos.Declined && mayCross && !crosses { // it may have used a key of another shard
+		try(true)
+	}
+	if err == nil {
 		err = c.refusal(d, ns, "write")
 	} else if now := c.cfg.Fence.Topology().Namespace(ns.Name); !change.Sent && now != nil && now.ID != ns.ID {
 		err = admission.ErrReplaced

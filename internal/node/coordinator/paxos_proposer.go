@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"bytes"
 	"context"
 	"math/rand/v2"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -40,7 +42,11 @@ type proposer struct {
 func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChange) {
 	change.Key, change.namespace = key, ns.Name
 	change.spent, change.submittedAt, change.blockedAt = slowlog.Times{}, time.Now(), time.Time{}
-	if register := ns.RegisterOf(key); !c.forward(ns, register, change) {
+	register := partition.CoordinatorKey
+	if !change.crosses {
+		register = ns.RegisterOf(key)
+	}
+	if !c.forward(ns, register, change) {
 		c.enqueue(ns, register, change)
 	}
 }
@@ -48,9 +54,14 @@ func (c *Coordinator) submit(ns *topology.Namespace, key []byte, change *keyChan
 // enqueue queues a change at this node, or fails it if too much waits.
 func (c *Coordinator) enqueue(ns *topology.Namespace, register []byte, change *keyChange) {
 	at := namespacedKey{ns.ID, string(register)}
-	if err := c.backlog.enter(at, change, c.inFlightLimit()); err != nil {
+	crosses := ns.HasHeads() && bytes.Equal(register, partition.CoordinatorKey)
+	if crosses && change.isStatusQuery() {
+		c.answerStatus(change)
+	} else if err := c.backlog.enter(at, change, c.inFlightLimit()); err != nil {
 		c.metrics.refused.Inc()
 		change.fail(err)
+	} else if crosses {
+		c.coordinate(ns, change)
 	} else if c.queues.enqueue(at, change) {
 		c.serveQueue(ns, at)
 	}

@@ -35,8 +35,8 @@ func (l *keyQueues) enqueue(k namespacedKey, c *keyChange) (serve bool) {
 	l.mu.Lock()
 	defer l.unlockAndWake(k)
 	queue, served := l.waiting[k]
-	if c.Step.ReleasesLock() {
-		l.waiting[k] = l.unblock(namespacedKey{k.namespace, string(c.Key)}, slices.Insert(queue, 0, c))
+	if c.releasesLock() {
+		l.waiting[k] = l.unblock(namespacedKey{k.namespace, string(c.Key)}, putFirst(queue, c))
 	} else {
 		l.waiting[k] = append(queue, c)
 	}
@@ -60,6 +60,33 @@ func (l *keyQueues) empty(k namespacedKey, r *run) bool {
 	}
 	l.idle[k] = r
 	return true
+}
+
+// isFirst reports whether the first change that waits for a key meets a condition. Otherwise the next one wakes the run that serves it.
+func (l *keyQueues) isFirst(k namespacedKey, r *run, meets func(*keyChange) bool) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if queue := l.waiting[k]; len(queue) > 0 && meets(queue[0]) {
+		return true
+	}
+	l.idle[k] = r
+	return false
+}
+
+// putBack returns changes to the front of their queue. The caller must serve the key.
+func (l *keyQueues) putBack(k namespacedKey, changes []*keyChange) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.waiting[k] = putFirst(l.waiting[k], changes...)
+}
+
+// putFirst puts changes at the front of a queue, behind the steps that unlock its partition. Nothing else could run before those.
+func putFirst(queue []*keyChange, changes ...*keyChange) []*keyChange {
+	at := 0
+	for at < len(queue) && queue[at].unlocksPartition() {
+		at++
+	}
+	return slices.Insert(queue, at, changes...)
 }
 
 // length returns how many changes wait for a key.
@@ -202,7 +229,7 @@ func (l *keyQueues) unblock(k namespacedKey, queue []*keyChange) []*keyChange {
 		return queue
 	}
 	n, at := min(len(b.changes), maxBatched/2), 0
-	for at < len(queue) && queue[at].Step.ReleasesLock() {
+	for at < len(queue) && queue[at].releasesLock() {
 		at++
 	}
 	queue = slices.Concat(queue[:at], b.changes[:n], queue[at:])

@@ -21,13 +21,15 @@ type Tx struct {
 	namespace *topology.Namespace
 	register  []byte
 	readOnly  bool
+	// crosses is set within a transaction across shards. isConfined is set by Confine.
+	crosses, isConfined bool
 	// largeBytes is for LargeBytes.
 	largeBytes int
 	// change is the one that is being applied. It would otherwise be the largest allocation of a command.
 	change caspaxos.Change
 }
 
-// txRows are those of a round, or the workspace of a large program.
+// txRows are those of a round, those of a transaction across shards, or the workspace of a large program.
 type txRows interface {
 	Apply(*caspaxos.Change) (_ caspaxos.Outcome, ok bool)
 	End(caspaxos.Verdict)
@@ -111,9 +113,11 @@ func (tx *Tx) DeleteSegment(key []byte) error {
 }
 
 // Scan yields the keys of users in the range of a query that have values, until yield returns false. An empty end means no end. The limit,
-// unless it is 0, is how many the caller expects to need. The range must be within the partition. stoppedAt is as for partition.ScanKeys.
+// unless it is 0, is how many the caller expects to need. The range must be within the partition, unless the program crosses shards. stoppedAt is as for partition.ScanKeys.
 func (tx *Tx) Scan(q partition.Query, yield func(key []byte) bool) (stoppedAt []byte, err error) {
-	if p, shared := tx.namespace.Partition.OfRange(q.Start, q.End); !shared || !bytes.Equal(partition.HeadKey(p), tx.register) {
+	p, shared := tx.namespace.Partition.OfRange(q.Start, q.End)
+	isWithin := shared && bytes.Equal(partition.HeadKey(p), tx.register)
+	if !isWithin && !tx.crosses {
 		tx.rows.End(caspaxos.Declined)
 		return nil, errProgramEnded
 	}
@@ -138,8 +142,11 @@ func (tx *Tx) Rule() partition.Rule { return tx.namespace.Partition }
 // InPartition reports whether the round is that of a partition, and a key belongs to it.
 func (tx *Tx) InPartition(key []byte) bool {
 	p, shared := tx.namespace.Partition.Of(key)
-	return shared && bytes.Equal(p, partition.OfHead(tx.register))
+	return shared && !tx.crosses && bytes.Equal(p, partition.OfHead(tx.register))
 }
+
+// Crosses reports whether the program runs within a transaction across shards, and so not at the proposer of its keys.
+func (tx *Tx) Crosses() bool { return tx.crosses }
 
 func (tx *Tx) apply(c caspaxos.Change) (caspaxos.Outcome, error) {
 	tx.change = c

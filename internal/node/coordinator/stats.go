@@ -212,6 +212,7 @@ type roundMetrics struct {
 	// transactions counts them by what became of them, ended the locks that somebody else had to end.
 	transactions, ended           *prometheus.CounterVec
 	failedFlushes, large, chained prometheus.Counter
+	crossBatches                  prometheus.Histogram
 }
 
 func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
@@ -224,14 +225,18 @@ func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
 			Namespace: "kvasir", Subsystem: "conditional", Name: "rounds", Help: "Consensus rounds that writes of a key needed. More than 1 means that other nodes wrote the key at the same time.",
 			Buckets: []float64{1, 2, 3, 5, 10, 20, 50},
 		}),
-		refusals:      prometheus.NewCounterVec(opts("refusals_total", "Consensus rounds that had to start again, by reason: promise (another round was ahead), epoch (the topology changed), chain (a round that skipped the prepare phase failed) or stale_rows (this node lacked rows of a partition)."), []string{"why"}),
-		settled:       prometheus.NewCounterVec(opts("settled_total", "Keys that were written again because no majority of the replicas had the same record, by who noticed: get or repair."), []string{"by"}),
-		transactions:  prometheus.NewCounterVec(opts("transactions_total", "Attempts of transactions, by outcome."), []string{"outcome"}),
-		ended:         prometheus.NewCounterVec(opts("locks_ended_total", "Locks of transactions that another request had to resolve, by result: carried_out or removed."), []string{"how"}),
-		large:         prometheus.NewCounter(opts("large_programs_total", "Commands, scripts and transactions that were too large for one consensus round, and ran while their partition was locked.")),
+		refusals:     prometheus.NewCounterVec(opts("refusals_total", "Consensus rounds that had to start again, by reason: promise (another round was ahead), epoch (the topology changed), chain (a round that skipped the prepare phase failed) or stale_rows (this node lacked rows of a partition)."), []string{"why"}),
+		settled:      prometheus.NewCounterVec(opts("settled_total", "Keys that were written again because no majority of the replicas had the same record, by who noticed: get or repair."), []string{"by"}),
+		transactions: prometheus.NewCounterVec(opts("transactions_total", "Attempts of transactions, by outcome."), []string{"outcome"}),
+		ended:        prometheus.NewCounterVec(opts("locks_ended_total", "Locks of transactions that another request had to resolve, by result: carried_out, removed, or recovered for the lock of a shard."), []string{"how"}),
+		large:        prometheus.NewCounter(opts("large_programs_total", "Commands, scripts and transactions that were too large for one consensus round, and ran while their partition was locked.")),
+		crossBatches: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Namespace: "kvasir", Subsystem: "conditional", Name: "cross_shard_batch_size", Buckets: prometheus.ExponentialBuckets(1, 4, 4),
+			Help: "Commands, scripts and transactions that shared one transaction across shards, which this node has coordinated.",
+		}),
 		chained:       prometheus.NewCounter(opts("chained_rounds_total", "Consensus rounds that skipped the prepare phase, because they followed a round of the same node.")),
 		failedFlushes: prometheus.NewCounter(opts("failed_flushes_total", "Failed background attempts to store the rows that a partition's head record holds. The head record keeps the rows.")),
 	}
-	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes, m.large, m.chained)
+	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes, m.large, m.chained, m.crossBatches)
 	return m
 }

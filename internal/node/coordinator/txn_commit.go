@@ -69,7 +69,7 @@ func (q *commitRequest) serve(r *run) {
 
 // execute runs a transaction from start to end, and calls answer once. The rest of this file follows the order of its steps.
 func (q *commitRequest) execute(r *run, answer func(*kvv1.CommitResponse, error)) {
-	// 1. Check the request. Within a partition, one round does all the rest.
+	// 1. Check the request. Within a partition, one round does all the rest. Across shards, package twophase does.
 	tx, err := q.check(r)
 	if err != nil {
 		answer(nil, err)
@@ -125,7 +125,7 @@ type txnAttempt struct {
 	id        record.Transaction
 	keys      [][]byte
 	changes   []*keyChange
-	// head is that of the partition of all keys, or nil.
+	// head is that of the partition of all keys, or that of the first key in a sharded namespace. Otherwise it is nil.
 	head []byte
 
 	// votes and receipts are those of the keys, as countVotes has seen them. failure is why one of them was missing.
@@ -187,6 +187,11 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	if p, shared := ns.Partition.OfAll(tx.keys); shared {
 		q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "transaction over %d keys of one partition of namespace %s: one round with a majority of N=%d", len(tx.keys), ns.Name, ns.N)
 		tx.id, tx.head = id, partition.HeadKey(p)
+		return tx, nil
+	}
+	if ns.IsSharded() {
+		q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "transaction over %d keys in several shards of namespace %s: it locks these shards", len(tx.keys), ns.Name)
+		tx.id, tx.head = id, ns.RegisterOf(tx.keys[0])
 		return tx, nil
 	}
 	if at := q.GetAttempt(); at == nil {

@@ -127,7 +127,7 @@ func (g *getAllRequest) checkSize(size int) error {
 // snapshot reads the keys until two reads in a row find the same (rule 8). If they change all the time, it locks them if it can.
 func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 	if p, shared := g.ns.Partition.OfAll(g.keys); shared {
-		if snapshots, err := g.readPartition(r, partition.HeadKey(p)); snapshots != nil || err != nil {
+		if snapshots, err := g.readPartition(r, partition.HeadKey(p), g.keys); snapshots != nil || err != nil {
 			return snapshots, err
 		}
 	}
@@ -135,6 +135,9 @@ func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 	var lockFailure error // locks are writes, so they may fail where reads work, as on a full disk
 	age := hlc.Timestamp(0)
 	for reads := 0; r.err() == nil; reads++ {
+		if reads >= maxOptimisticReads && g.ns.IsSharded() {
+			return g.readLockingShards(r)
+		}
 		if reads >= maxOptimisticReads && lockFailure == nil {
 			if tx := g.c.readOnlyTxn(r, g.ns, g.keys, &age); tx != nil {
 				var snapshots []keySnapshot
@@ -145,6 +148,9 @@ func (g *getAllRequest) snapshot(r *run) ([]keySnapshot, error) {
 			}
 		}
 		snapshots, err := g.read(r)
+		if err == nil && snapshots == nil {
+			return g.readLockingShards(r)
+		}
 		if err != nil || len(snapshots) == 1 || slices.EqualFunc(before, snapshots, keySnapshot.equal) || mutant.On("read-only-once") {
 			return snapshots, err
 		}
@@ -178,6 +184,9 @@ func newTransaction(r *run) (record.Transaction, error) {
 
 // read reads each key once.
 func (g *getAllRequest) read(r *run) ([]keySnapshot, error) {
+	if g.ns.IsSharded() {
+		return g.readShards(r)
+	}
 	snapshots, errs := make([]keySnapshot, len(g.keys)), make([]error, len(g.keys))
 	var size atomic.Int64
 	var held rpc.ReadAhead

@@ -74,6 +74,7 @@ func (w *watch) rewindList(ctx context.Context, ns *topology.Namespace, listedAt
 	for _, key := range slices.Sorted(maps.Keys(changed.byKey)) {
 		c, isLock := changed.byKey[key], w.heads && partition.IsLock([]byte(key))
 		switch {
+		case w.heads && partition.IsHolderKey([]byte(key)):
 		case c == nil && begins != 0 && !isLock:
 			return w.errCannotRewind("key %s has changed since, and the log does not show what it had before %s", parse.Quote(key), w.timeText(begins))
 		case c == nil || c.Deleted:

@@ -44,7 +44,7 @@ type sender struct {
 
 func (w *watch) add(c *change) {
 	switch pb := c.Change; {
-	case c.at > w.until, w.cleared != nil, w.isLock(c), w.labels && partition.IsPage(pb.Key):
+	case c.at > w.until, w.cleared != nil, w.heads && partition.IsAnyLock(c.Key), w.labels && partition.IsPage(pb.Key):
 	case w.isClearing(c):
 		w.addClearing(c)
 	case w.req.GetKeysOnly() && !pb.Deleted && !pb.WithoutValue:

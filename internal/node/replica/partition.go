@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -134,8 +133,15 @@ func (r *rowRead) answer(encoded []byte, get func(key []byte) ([]byte, error)) (
 		if err != nil {
 			return nil, err
 		}
-		if lock, _ := carried.Lock(); lock.Key != nil && !r.query.Covers(nil, lock.Key) {
-			rows = rows.With(partition.Row{Key: lock.Key, Record: lock.Record})
+		for _, lock := range carried.Locks() {
+			if r.query.Covers(nil, lock.Key) {
+				continue
+			}
+			withoutWrites, err := header(lock.Record) // the reader only has to know whether it is held
+			if err != nil {
+				return nil, err
+			}
+			rows = rows.With(partition.Row{Key: lock.Key, Record: withoutWrites})
 		}
 		if carried.RangeTombstones() != nil && !r.query.Covers(nil, carried[len(carried)-1].Key) {
 			last := carried[len(carried)-1]
@@ -175,9 +181,8 @@ func (r *rowRead) selectCarried() (_ partition.Rows, err error) {
 	if !r.query.KeysOnly {
 		return rows, nil
 	}
-	lock, _ := rows.Lock()
 	for i, row := range rows {
-		if bytes.Equal(row.Key, lock.Key) || partition.IsTombstonesKey(row.Key) {
+		if partition.IsAnyLock(row.Key) || partition.IsTombstonesKey(row.Key) {
 			continue
 		}
 		if rows[i].Record, err = header(row.Record); err != nil {

@@ -143,7 +143,7 @@ type RowQuery struct {
 }
 
 func (q *RowQuery) selects(key []byte) bool {
-	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0) || q.Locks && (partition.IsLock(key) || partition.IsTombstonesKey(key))
+	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0) || q.Locks && (partition.IsAnyLock(key) || partition.IsTombstonesKey(key))
 }
 
 // shaped returns a row as the query wants it.

@@ -9,6 +9,7 @@ import (
 	"context"
 	"encoding/binary"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -139,7 +140,7 @@ func (s *Sweeper) resumeLocks(ctx context.Context, ns *topology.Namespace, p sto
 			encoded, _ := s.cfg.Store.Get(p.Namespace, p.Vnode, key) // a damaged head is the business of repair
 			head, _ := record.Decode(encoded)
 			rows, _ := partition.DecodeRows(head.Payload)
-			if _, held := rows.Lock(); held {
+			if slices.ContainsFunc(rows.Locks(), partition.Row.IsHeld) {
 				_ = s.cfg.Coordinator.Preempt(ctx, ns, key) // it fails if the program still runs
 			}
 		}

@@ -115,7 +115,7 @@ func (w *world) round(proposer int, change caspaxos.Change) caspaxos.Outcome {
 		}
 	}
 	if proposal.Locker == 0 {
-		p.lock = &workspace.Config{Rule: rule, HeadKey: headKey, Head: proposal.Rows, Version: version, MaxBytes: 1 << 30}
+		p.lock = &workspace.Config{Rule: rule, Partitions: []workspace.Partition{{HeadKey: headKey, Head: proposal.Rows}}, Version: version, MaxBytes: 1 << 30}
 	}
 	return proposal.Outcomes[0]
 }
@@ -138,11 +138,11 @@ func (w *world) askLarge(proposer int) error {
 func (w *world) runLarge(proposer int) error {
 	p := &w.proposers[proposer]
 	cfg := *p.lock
-	cfg.Store = w
-	o, log, err := workspace.Run(cfg, func() uint64 { return uint64(w.tick().Time) }, func(ws *workspace.Workspace) (caspaxos.Verdict, []byte) {
+	cfg.Partitions = []workspace.Partition{{Store: w, HeadKey: headKey, Head: cfg.Partitions[0].Head}}
+	o, logs, err := workspace.Run(cfg, func() uint64 { return uint64(w.tick().Time) }, func(ws *workspace.Workspace) (caspaxos.Verdict, []byte) {
 		return count(ws.Apply, padding)
 	})
-	p.lock, p.commit = nil, &partition.Commit{Of: cfg.Version, Lock: partition.Lock{Request: largeRequest, Verdict: o.Verdict, Reply: o.Reply, Log: log}}
+	p.lock, p.commit = nil, &partition.Commit{Of: cfg.Version, Lock: partition.Lock{Request: largeRequest, Verdict: o.Verdict, Reply: o.Reply, Log: logs[0]}}
 	return err
 }
 

@@ -1,4 +1,4 @@
-// Package workspace holds the writes of a program that is too large for a Paxos round, while its partition is locked, and turns them into
+// Package workspace holds the writes of a program that is too large for a Paxos round, while its partitions are locked, and turns them into
 // a redo log. It sends no message and reads no clock. DESIGN.md explains the protocol.
 package workspace
 
@@ -25,17 +25,24 @@ type Store interface {
 	Stage(key, value []byte) error
 }
 
+// Partition is one that is locked for a program.
+type Partition struct {
+	Store   Store
+	HeadKey []byte
+	// Head has the rows of the head that has taken the lock, and any others that are known to be right.
+	Head partition.Rows
+	// NoRoom is as in caspaxos.Found.
+	NoRoom caspaxos.Verdict
+}
+
 // Config is what a workspace needs. All fields are required.
 type Config struct {
-	Store   Store
-	Rule    partition.Rule
-	HeadKey []byte
-	// Head has the rows of the head that has taken the lock, and Version is that of the lock.
-	Head    partition.Rows
+	Rule       partition.Rule
+	Partitions []Partition
+	// Version is that of the lock.
 	Version record.Version
-	// NowMillis is the time by which values have expired, and NoRoom is as in caspaxos.Found.
+	// NowMillis is the time by which values have expired.
 	NowMillis int64
-	NoRoom    caspaxos.Verdict
 	// MaxBytes bounds the memory of the workspace.
 	MaxBytes int
 }
@@ -57,17 +64,17 @@ const (
 
 // Workspace is the rows as one run of a program sees them.
 type Workspace struct {
-	cfg Config
-	*reader
+	cfg    Config
+	reader *Reader
 	writes map[string]write
 	// added are the keys of users that had no row.
 	added []string
 	// bytes is the memory of the writes, and pageBytes that of the pages among them which are not staged.
 	bytes, pageBytes int
-	log              partition.Log
-	// segment is the staged one with a number that was last read.
-	segment []byte
-	number  int
+	// logs has one for each of Config.Partitions.
+	logs []partition.Log
+	// segment is the staged one that was last read, and segmentKey its key.
+	segment, segmentKey []byte
 	// Ended, unless its verdict is 0, is the outcome whatever the program returns.
 	Ended caspaxos.Outcome
 }
@@ -81,42 +88,50 @@ type write struct {
 	replaces int32
 }
 
-// Run runs a program until it has seen no stale row, and stages its writes if it returns Applied. newID returns a random number. After an
-// error, the caller must give up the lock.
-func Run(cfg Config, newID func() uint64, program func(*Workspace) (caspaxos.Verdict, []byte)) (caspaxos.Outcome, partition.Log, error) {
-	for r := newReader(cfg); ; r.again() {
-		w := &Workspace{cfg: cfg, reader: r, writes: map[string]write{}, log: partition.Log{ID: newID()}, number: -1}
+// Run runs a program until it has seen no stale row, and stages its writes if it returns Applied. The result has a log for each partition.
+// newID returns a random number. After an error, the caller must give up the locks.
+func Run(cfg Config, newID func() uint64, program func(*Workspace) (caspaxos.Verdict, []byte)) (caspaxos.Outcome, []partition.Log, error) {
+	r, empty := NewReader(cfg.Rule, cfg.MaxBytes), make([]partition.Log, len(cfg.Partitions))
+	for _, p := range cfg.Partitions {
+		r.Add(p)
+	}
+	for ; ; r.Again() {
+		w := &Workspace{cfg: cfg, reader: r, writes: map[string]write{}}
+		for range cfg.Partitions {
+			w.logs = append(w.logs, partition.Log{ID: newID()})
+		}
 		var o caspaxos.Outcome
 		if o.Verdict, o.Reply = program(w); w.Ended.Verdict != 0 {
 			o = w.Ended
 		}
-		switch r.confirm(); {
-		case r.err != nil:
-			return o, partition.Log{}, r.err
-		case r.stale:
+		switch r.Confirm(); {
+		case r.Err != nil:
+			return o, empty, r.Err
+		case r.Stale:
 		case o.Verdict != caspaxos.Applied:
-			return o, partition.Log{}, nil
+			return o, empty, nil
 		default:
 			w.stage(true) // pages first: a scan that sees a new owner must not see old pages (rule 6)
 			w.stage(false)
-			return o, w.log, r.err
+			return o, w.logs, r.Err
 		}
 	}
 }
 
 // Apply is caspaxos.Tx.Apply.
 func (w *Workspace) Apply(c *caspaxos.Change) (o caspaxos.Outcome, ok bool) {
-	if p, shared := w.cfg.Rule.Of(c.Key); !shared || !bytes.Equal(p, partition.OfHead(w.cfg.HeadKey)) {
-		w.End(caspaxos.Declined)
+	from := w.reader.of(c.Key)
+	if from == nil {
+		w.Lacks(c.Key)
 	}
-	if w.Ended.Verdict != 0 || w.err != nil {
+	if w.Ended.Verdict != 0 || w.reader.Err != nil {
 		return o, false
 	}
 	page, last := partition.IsPage(c.Key), w.writes[string(c.Key)]
-	found := caspaxos.Found{NoRoom: w.cfg.NoRoom, Lifespans: partition.Lifespans{}}
+	found := caspaxos.Found{NoRoom: from.NoRoom, Lifespans: partition.Lifespans{}}
 	if w.Changes(c.Key) {
-		found.Record = w.recordOf(c.Key, last, c.Verb == caspaxos.Check)
-	} else if found.Record = w.read(c.Key, page && c.Verb == caspaxos.Check); found.Record.Kind != 0 {
+		found.Record = w.recordOf(from, c.Key, last, c.Verb == caspaxos.Check)
+	} else if found.Record = from.read(c.Key, page && c.Verb == caspaxos.Check); found.Record.Kind != 0 {
 		last.replaces = int32(1 + len(found.Record.Payload))
 	}
 	o, next := found.State(w.cfg.NowMillis).Try(c, w.cfg.Version)
@@ -128,7 +143,14 @@ func (w *Workspace) Apply(c *caspaxos.Change) (o caspaxos.Outcome, ok bool) {
 	default:
 		w.put(c.Key, page, last, next)
 	}
-	return o, w.Ended.Verdict == 0 && w.err == nil
+	return o, w.Ended.Verdict == 0 && w.reader.Err == nil
+}
+
+// Lacks ends the program because the partition of a key is not locked. The verdict is Declined, and LockedKey is that key.
+func (w *Workspace) Lacks(key []byte) {
+	if w.Ended.Verdict == 0 {
+		w.Ended = caspaxos.Outcome{Verdict: caspaxos.Declined, LockedKey: bytes.Clone(key)}
+	}
 }
 
 // End ends the program with a verdict, unless it has ended before.
@@ -154,7 +176,7 @@ func (w *Workspace) put(key []byte, page bool, last write, rec record.Record) {
 		}
 	}
 	if w.pageBytes > w.cfg.MaxBytes/4 {
-		if w.confirm(); w.stale {
+		if w.reader.Confirm(); w.reader.Stale {
 			w.End(caspaxos.Aborted) // it runs again anyway
 		} else {
 			w.stage(true)
@@ -166,10 +188,11 @@ func (w *Workspace) put(key []byte, page bool, last write, rec record.Record) {
 }
 
 // recordOf returns the record of a write. One that is staged has its value only if that is needed.
-func (w *Workspace) recordOf(key []byte, last write, needsValue bool) record.Record {
+func (w *Workspace) recordOf(from *partitionReader, key []byte, last write, needsValue bool) record.Record {
 	if number := int(last.staged) - 1; number >= 0 && needsValue {
-		if number != w.number {
-			w.segment, w.number = w.fromMajority(partition.SegmentKey(w.cfg.HeadKey, w.log.ID, number)).Payload, number
+		segmentKey := partition.SegmentKey(from.HeadKey, w.logs[from.index].ID, number)
+		if !bytes.Equal(segmentKey, w.segmentKey) {
+			w.segment, w.segmentKey = from.fromMajority(segmentKey).Payload, segmentKey
 		}
 		for staged := range partition.Writes(w.segment) {
 			if bytes.Equal(staged.Key, key) {
@@ -187,14 +210,22 @@ func (w *Workspace) recordOf(key []byte, last write, needsValue bool) record.Rec
 // stage adds the writes of pages or of other keys to the log, and forgets their values. A page that is written again appears twice in the
 // log, which only backups see. The keys of users stay in memory until the end.
 func (w *Workspace) stage(pages bool) {
-	var keys []string
+	keys := make([][]string, len(w.logs))
 	for key, one := range w.writes {
 		if one.staged == 0 && partition.IsPage([]byte(key)) == pages {
-			keys = append(keys, key)
+			i := w.reader.of([]byte(key)).index
+			keys[i] = append(keys[i], key)
 		}
 	}
+	for i, to := range w.cfg.Partitions {
+		w.stageAt(to, &w.logs[i], keys[i])
+	}
+	w.pageBytes = 0
+}
+
+func (w *Workspace) stageAt(to Partition, log *partition.Log, keys []string) {
 	slices.Sort(keys)
-	for len(keys) > 0 && w.err == nil {
+	for len(keys) > 0 && w.reader.Err == nil {
 		var segment []byte
 		for n, replaced := 0, 0; len(keys) > 0 && n < segmentWrites && replaced < replacedBytes; n, keys = n+1, keys[1:] {
 			one := w.writes[keys[0]]
@@ -202,14 +233,13 @@ func (w *Workspace) stage(pages bool) {
 				break
 			}
 			segment = partition.Write{Key: []byte(keys[0]), Value: one.value, ExpiresAt: one.expiresAt}.Append(segment)
-			w.writes[keys[0]], w.bytes = write{staged: int32(w.log.Segments + 1), replaces: int32(1 + len(one.value))}, w.bytes-len(one.value)
+			w.writes[keys[0]], w.bytes = write{staged: int32(log.Segments + 1), replaces: int32(1 + len(one.value))}, w.bytes-len(one.value)
 		}
-		if !mutant.On("segment-not-staged") || w.log.Segments != 1 {
-			w.err = w.cfg.Store.Stage(partition.SegmentKey(w.cfg.HeadKey, w.log.ID, w.log.Segments), segment)
+		if !mutant.On("segment-not-staged") || log.Segments != 1 {
+			w.reader.Err = to.Store.Stage(partition.SegmentKey(to.HeadKey, log.ID, log.Segments), segment)
 		}
-		w.log.Segments++
+		log.Segments++
 	}
-	w.pageBytes = 0
 }
 
 // Changes implements partition.Changed.
@@ -223,9 +253,11 @@ func (w *Workspace) Added() iter.Seq[string] { return slices.Values(w.added) }
 
 // ScanKeys is partition.ScanKeys for the program. It reports false if the program has to end.
 func (w *Workspace) ScanKeys(q partition.Query, yield func(key []byte, sure bool) bool) (stoppedAt []byte, ok bool) {
-	stoppedAt, err := partition.ScanKeys(q, w.cfg.Store.Majority, w.cfg.Head, w, yield)
-	if err != nil {
-		w.err = err
+	for _, head := range w.cfg.Rule.Heads() {
+		if w.reader.of(head) == nil {
+			w.Lacks(head)
+			return nil, false
+		}
 	}
-	return stoppedAt, w.err == nil
+	return w.reader.ScanKeys(q, w, yield)
 }

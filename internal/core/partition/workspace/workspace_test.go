@@ -34,7 +34,7 @@ func (s *sameRows) Stage(_, segment []byte) error {
 // Deletions are small, but their round would never end if it had to read gigabytes of old rows.
 func TestASegmentReplacesFewBytes(t *testing.T) {
 	store := &sameRows{row: record.Encode(record.Record{Version: record.Version{Time: 1}, Kind: record.Value, Payload: make([]byte, 4<<20), Ledger: &record.Ledger{}})}
-	cfg := workspace.Config{Store: store, Rule: rule, HeadKey: headKey, Version: record.Version{Time: 2}, MaxBytes: 1 << 20}
+	cfg := workspace.Config{Rule: rule, Partitions: []workspace.Partition{{Store: store, HeadKey: headKey}}, Version: record.Version{Time: 2}, MaxBytes: 1 << 20}
 	_, _, err := workspace.Run(cfg, func() uint64 { return 1 }, func(w *workspace.Workspace) (caspaxos.Verdict, []byte) {
 		for i := range 10 {
 			w.Apply(&caspaxos.Change{Key: fmt.Append(nil, i), Verb: caspaxos.Delete})

@@ -1,0 +1,63 @@
+package twophase
+
+import (
+	"slices"
+
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/partition/workspace"
+)
+
+// runLarge is runBatch for one large program, which stages a redo log at each partition.
+func (t *Transaction) runLarge(programs []*Program, endings []Ending) ([]Ending, error) {
+	p := programs[0]
+	if !endings[0].isOpen() {
+		return endings, nil
+	}
+	began, err := t.newVersion()
+	if err != nil {
+		return nil, err
+	}
+	cfg := workspace.Config{Rule: t.cfg.Rule, Partitions: t.held(), Version: began, NowMillis: began.Time.Millis(), MaxBytes: t.cfg.MaxBytes}
+	o, logs, err := p.RunLarge(cfg)
+	switch {
+	case err != nil:
+		return nil, err
+	case o.Verdict == caspaxos.Declined && o.LockedKey != nil:
+		return []Ending{t.widen(p, o.LockedKey)}, nil
+	case o.Verdict == caspaxos.Blocked || p.Request.ReadOnly:
+		return []Ending{{Outcome: o}}, nil
+	}
+	for renewals := 0; ; renewals++ {
+		if o.Version, err = t.newVersion(); err != nil || !t.hasOldLocks() {
+			break
+		}
+		if renewals == maxRenewals {
+			return nil, ErrSlow
+		}
+		if err := t.logLocks(); err != nil {
+			return nil, err
+		}
+	}
+	for i, log := range logs {
+		if log.Segments > 0 {
+			t.effectAt(cfg.Partitions[i].HeadKey, o.Version).Log = log
+		}
+	}
+	t.noteAtHome(p, o, o.Version)
+	return []Ending{{Outcome: o, IsNoted: true}}, err
+}
+
+// widen gives a large program the partition of a key that it has lacked. It gets all shards, so that it has to run only once more.
+func (t *Transaction) widen(p *Program, key []byte) Ending {
+	of, _ := t.cfg.Rule.Of(key)
+	for _, head := range append(t.cfg.Rule.Heads(), partition.HeadKey(of)) {
+		if !slices.ContainsFunc(p.Heads, func(known []byte) bool { return string(known) == string(head) }) {
+			p.Heads = append(p.Heads, head)
+		}
+	}
+	if len(p.Heads) > MaxPartitions {
+		return Ending{Err: ErrManyPartitions}
+	}
+	return Ending{Again: true}
+}
