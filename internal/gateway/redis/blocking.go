@@ -78,17 +78,22 @@ func (c *call) awaits(stored ...[]byte) []waiting.Key {
 	return keys
 }
 
-// tryKeys tries the command once. A pop over several partitions tries one key at a time: as transactions, the pops of many workers would
-// refuse each other.
+// tryKeys tries the command once. A pop over several partitions that are no shards tries one key at a time: as optimistic transactions, the
+// pops of many workers would refuse each other.
 func (c *call) tryKeys(keys [][]byte, woken bool) (r engine.Result, err error) {
 	switch c.awaitHold(); {
 	case !c.hasCollections() || c.withinPartition(c.database.StoredAll(c.def.Keys(c.args))):
 		return c.try(c.args, keys, woken)
 	case c.def.PopFrom(c.args, nil) == nil:
 		r, err = c.try(c.args, keys, woken)
-		for i := 0; i < len(keys) && r.Blocked() != nil; i++ { // a transaction has not told their rounds. If this fails, there are only no hints
-			stored := c.database.Stored(keys[i])
-			_, _, _ = c.inRound(&engine.Program{Awaits: c.awaits(stored)}, engine.Footprint{Keys: [][]byte{stored}})
+		if r.Blocked() != nil && c.askForHints(keys) && !woken { // a write may have come before the request for hints
+			return c.try(c.args, keys, woken)
+		}
+		return r, err
+	case c.rule().Shards() > 0: // the first key has priority, and idle workers lock nothing
+		r, err = c.try(c.def.PopFrom(c.args, keys[0]), keys[:1], woken)
+		if r.Blocked() != nil && c.askForHints(keys[1:]) {
+			return c.try(c.args, keys, woken)
 		}
 		return r, err
 	}
@@ -98,6 +103,27 @@ func (c *call) tryKeys(keys [][]byte, woken bool) (r engine.Result, err error) {
 		}
 	}
 	return r, err
+}
+
+// askForHints tells the rounds of some keys that the command waits, which a transaction does not do. It reports whether one of the keys may
+// have a value.
+func (c *call) askForHints(keys [][]byte) (mayHaveValue bool) {
+	rule, byPartition := c.rule(), map[string][][]byte{}
+	for _, key := range c.database.StoredAll(keys) {
+		p, _ := rule.Of(key)
+		byPartition[string(p)] = append(byPartition[string(p)], key)
+	}
+	for _, stored := range byPartition {
+		r, _, err := c.inRound(probeOf(stored, c.awaits(stored...)), engine.Footprint{Keys: stored})
+		hasValue := slices.ContainsFunc(slices.Collect(r.States), func(s waiting.State) bool { return s != 0 })
+		mayHaveValue = mayHaveValue || hasValue || err != nil
+	}
+	return mayHaveValue
+}
+
+// probeOf returns the program that replies with the states of some stored keys, and asks for hints.
+func probeOf(keys [][]byte, awaits []waiting.Key) *engine.Program {
+	return &engine.Program{Probes: true, Awaits: awaits, Watches: topology.Convert(keys, func(key []byte) engine.Watch { return engine.Watch{Key: key} })}
 }
 
 func (c *call) try(args, awaited [][]byte, woken bool) (engine.Result, error) {
@@ -140,7 +166,7 @@ func (s *Server) probe(ctx context.Context) {
 func (s *Server) probeKeys(ctx context.Context, namespace string, keys [][]byte) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*waiting.ProbeInterval)
 	defer cancel()
-	p := &engine.Program{Probes: true, Awaits: waitingKeys(namespace, keys...), Watches: topology.Convert(keys, func(key []byte) engine.Watch { return engine.Watch{Key: key} })}
+	p := probeOf(keys, waitingKeys(namespace, keys...))
 	var r engine.Result
 	if ns := s.cfg.Topology().Namespace(namespace); ns != nil && ns.HasHeads() {
 		r, _, err = runInRound(ctx, &s.cfg, ns, p, keys, false)

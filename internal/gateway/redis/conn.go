@@ -202,7 +202,7 @@ const maxBatchGets = 128
 // nextBatch returns how many of the next commands run at once. No two have a key in common that one of them writes. Nor do two
 // share a partition, even if both only read: other clients could tell that the second had read before the first.
 func (c *conn) nextBatch(commands [][][]byte) int {
-	if len(commands) == 1 || c.queue != nil || alone(commands[0]) {
+	if len(commands) == 1 || c.queue != nil || alone(commands[0]) || c.joinsShards() {
 		return c.transport.Begin(1)
 	}
 	touched := make(map[string]bool, len(commands)) // whether a key is written

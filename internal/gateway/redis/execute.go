@@ -83,7 +83,7 @@ func (c *call) serveByEngine() any {
 		switch {
 		case s == nil:
 			return refused
-		case len(f.Keys) > txn.MaxKeys && !c.withinPartition(f.Keys):
+		case len(f.Keys) > txn.MaxKeys && !fitsRound(c.rule(), f.Keys):
 			return c.reported(engine.Errorf("ERR a script can have at most %d keys, unless they share a partition", txn.MaxKeys))
 		case len(f.Keys) > 0 && !c.conditional():
 			return c.noTransactions()
@@ -121,6 +121,9 @@ func (c *call) execute(p *engine.Program, f engine.Footprint) (engine.Result, er
 		}
 	}
 	if paths[0] == direct && f.Any.Has(engine.Counts) && hasKeyspace(c.cfg.Topology(), ns) {
+		if r, ok := c.sampleShards(ns, p, f); ok {
+			return r, nil
+		}
 		if r, err := c.executeBy([]path{round}, p, f); err != engine.ErrDeclined && !replaced(err) { // otherwise the keys are scanned here
 			return r, err
 		}
@@ -145,7 +148,7 @@ func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r
 	} else {
 		r, err = c.atomically(paths, p, f)
 	}
-	if waitsForPartition(err, f) && c.withinPartition(f.Keys) {
+	if waitsForPartition(err, f) && fitsRound(c.rule(), f.Keys) {
 		r, err = c.atomically([]path{round}, p, f)
 	}
 	if err != nil {
@@ -172,7 +175,7 @@ func waitsForPartition(err error, f engine.Footprint) bool {
 
 // atomically runs a program within a round or as a transaction.
 func (c *call) atomically(paths []path, p *engine.Program, f engine.Footprint) (r engine.Result, err error) {
-	if len(f.Keys) > 0 || c.withinPartition(nil) { // in a namespace of one partition, a script needs no KEYS
+	if len(f.Keys) > 0 || c.rule().IsKeyspace() { // there, a script needs no KEYS
 		done, refused := c.allowed(func() *kvv1.SessionCall { return c.request(p, f) })
 		if refused != nil {
 			return r, refused
@@ -194,7 +197,7 @@ func (c *call) tryPaths(paths []path, p *engine.Program, f engine.Footprint) (r 
 	}
 	if err == engine.ErrDeclined && slices.Contains(paths, transaction) {
 		r, receipt, err = c.optimistically(p, f)
-		if exceedsTransaction(err, f) && c.withinPartition(f.Keys) {
+		if exceedsTransaction(err, f) && fitsRound(c.rule(), f.Keys) {
 			err = errNotInRound
 		} else if !p.Multi && f.All.Has(engine.KeyByKey) {
 			err = c.adviseFewerKeys(err, f)
@@ -297,7 +300,7 @@ func (c *call) inRound(p *engine.Program, f engine.Footprint) (engine.Result, cl
 
 func runInRound(ctx context.Context, cfg *Config, ns *topology.Namespace, p *engine.Program, keys [][]byte, writes bool) (r engine.Result, _ client.Receipt, _ error) {
 	result, receipt, err := cfg.Run(ctx, ns, keys, p.Encode(), len(p.Commands), !writes)
-	_, shared := ns.Partition.OfAll(keys)
+	shared := fitsRound(ns.Partition, keys)
 	switch {
 	case err != nil && kverror.AsError(err).Reason == kverror.ReasonOutcomeUnknown:
 		return r, client.Receipt{}, errors.Join(err, client.ErrOutcomeUnknown)

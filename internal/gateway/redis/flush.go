@@ -15,12 +15,12 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// This file serves FLUSHDB and FLUSHALL outside of transactions and scripts. A namespace that is one partition is flushed by one round. Any
-// other is scanned, and its keys are deleted page by page.
+// This file serves FLUSHDB and FLUSHALL outside of transactions and scripts. A namespace that is one partition is flushed by one round, and a
+// sharded one by one transaction. Any other is scanned, and its keys are deleted page by page.
 
 // hasKeyspace reports whether the rounds of a namespace are an engine.Keyspace.
 func hasKeyspace(t *topology.Topology, ns *topology.Namespace) bool {
-	return ns != nil && ns.IsOnePartition() && t.Version >= topology.VersionRedis8
+	return ns != nil && ns.IsKeyspace() && t.Version >= topology.VersionRedis8
 }
 
 func (c *call) serveFlush(p *engine.Program, f engine.Footprint) any {

@@ -40,6 +40,8 @@ type Tx interface {
 	engine.Keyspace
 	Create(page []byte)
 	InPartition(key []byte) bool
+	Crosses() bool
+	Confine()
 	LargeBytes() int
 }
 
@@ -63,6 +65,12 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 	if hasKeyspace(t, t.Namespace(namespace)) {
 		env.Keyspace = tx
 	}
+	if p.Counts || p.Samples {
+		tx.Confine()
+	}
+	if tx.Crosses() { // only the proposers of the keys know who waits for them
+		env.Interest = nil
+	}
 	rows, observed := i.cfg.Crossings.Observe(namespace, p, roundRows{tx}, env)
 	r, err := engine.Execute(ctx, p, rows, env)
 	observed(err)
@@ -73,7 +81,7 @@ func (i *Interpreter) Run(ctx context.Context, namespace string, encoded []byte,
 		return caspaxos.Declined, nil
 	case err != nil:
 		return caspaxos.Aborted, engine.EncodeResult(r, err)
-	case len(r.Written) == 1 && !tx.InPartition(r.Written[0]):
+	case len(r.Written) == 1 && !env.Rule.Groups():
 		r.Written[0] = nil // the caller knows it, and the record of a key by itself has little room for results
 	}
 	return caspaxos.Applied, engine.EncodeResult(r, nil)

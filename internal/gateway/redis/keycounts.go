@@ -3,8 +3,13 @@ package redis
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -12,7 +17,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
-// This file counts keys for INFO. A namespace that is one partition knows their number. Any other needs a scan, so its count is used for a while, and the next one is made in the background.
+// This file counts keys for INFO. A namespace that is one partition or has shards knows their number. Any other needs a scan, so its count is used for a while, and the next one is made in the background.
 
 const (
 	// A count is used for censusRest times as long as it has taken, and at least for a second.
@@ -39,15 +44,77 @@ func (s *Server) countKeys(ctx context.Context, t *topology.Topology, ns *topolo
 	if !hasKeyspace(t, ns) {
 		return s.countByScan(ctx, ns)
 	}
-	short, cancel := context.WithTimeout(ctx, roundWait)
-	defer cancel()
-	switch r, _, err := runInRound(short, &s.cfg, ns, &engine.Program{Counts: true}, nil, false); err {
-	case nil:
-		return r.KeyCounts()
-	case engine.ErrDeclined:
+	shards := make([]int, len(ns.Partition.Heads()))
+	for i := range shards {
+		shards[i] = i
+	}
+	counts, err := s.censusOf(ctx, ns, shards)
+	if err == engine.ErrDeclined {
 		return s.countByScan(ctx, ns)
 	}
-	return nil
+	return counts
+}
+
+// countShards returns the sum of the counts of some shards, or nil if they are not known at the moment. It locks nothing, so the counts are
+// not those of one point in time. Shard 0 is also the only partition of a namespace without shards.
+// REQUIRES: hasKeyspace.
+func (s *Server) countShards(ctx context.Context, ns *topology.Namespace, shards []int) *engine.KeyCounts {
+	counts, _ := s.censusOf(ctx, ns, shards)
+	return counts
+}
+
+// censusOf is countShards with the reason of a failure.
+func (s *Server) censusOf(ctx context.Context, ns *topology.Namespace, shards []int) (*engine.KeyCounts, error) {
+	short, cancel := context.WithTimeout(ctx, roundWait)
+	defer cancel()
+	results := make([]engine.Result, len(shards))
+	var rounds errgroup.Group
+	rounds.SetLimit(keysAtOnce)
+	for i, shard := range shards {
+		rounds.Go(func() (err error) {
+			results[i], _, err = runInRound(short, &s.cfg, ns, &engine.Program{Counts: true}, keysForShard(ns, shard), false)
+			return err
+		})
+	}
+	if err := rounds.Wait(); err != nil {
+		return nil, err
+	}
+	sum := &engine.KeyCounts{}
+	for _, r := range results {
+		for n, tally := range r.KeyCounts() {
+			sum[n].Add(1, tally)
+		}
+	}
+	return sum, nil
+}
+
+// keysForShard returns the keys with which Config.Run runs a program without commands in one shard.
+func keysForShard(ns *topology.Namespace, shard int) [][]byte {
+	if !ns.IsSharded() {
+		return nil
+	}
+	return ns.Partition.Heads()[shard : shard+1]
+}
+
+// sampleShards serves RANDOMKEY in a sharded namespace without locking it: any key of any shard will do. It reports false for other commands,
+// and if it has found no key.
+func (c *call) sampleShards(ns *topology.Namespace, p *engine.Program, f engine.Footprint) (r engine.Result, ok bool) {
+	if c.def.Name != "randomkey" || !ns.IsSharded() || ns.HasStandbyView() {
+		return r, false
+	}
+	done, err := c.allowed(func() *kvv1.SessionCall { return c.request(p, f) })
+	if err != nil {
+		return r, false
+	}
+	defer done(nil)
+	sample := &engine.Program{Samples: true, RESP3: p.RESP3, Database: p.Database}
+	for _, shard := range rand.Perm(ns.Partition.Shards()) {
+		r, _, err = runInRound(c.ctx, &c.cfg, ns, sample, keysForShard(ns, shard), false)
+		if err == nil && len(r.Reply) > 0 {
+			return r, true
+		}
+	}
+	return r, false
 }
 
 // countByScan returns the counts of a recent scan, or nil.

@@ -12,12 +12,14 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/redis/script"
 )
 
 // A round for each command of a pipeline would be slow, above all where commands repeat a key or rely on their order: a job is stored, and
-// then queued. So in a namespace with partitions, the commands for each partition are joined into one program.
+// then queued. So in a namespace with partitions, the commands for each partition are joined into one program. The commands for different
+// shards have to keep their order, too, so they are joined into one transaction across these.
 
 // The bounds of the commands that are joined at once.
 var (
@@ -38,6 +40,12 @@ func (c *conn) rule() partition.Rule {
 	}
 	return partition.Rule{}
 }
+
+// keepsOrder reports whether the client may rely on the order of pipelined commands for different shards.
+func (c *conn) keepsOrder() bool { return true }
+
+// joinsShards reports whether the commands for different shards must not run side by side.
+func (c *conn) joinsShards() bool { return c.rule().Shards() > 0 && c.keepsOrder() }
 
 // runPipeline runs commands, and sends their replies from time to time. It joins at most so many.
 func (c *conn) runPipeline(commands [][][]byte, most int) (err error) {
@@ -136,6 +144,9 @@ func (c *conn) windowOf(commands [][][]byte) *window {
 	} else if !rule.Groups() {
 		return nil
 	}
+	if w.path == round && c.joinsShards() {
+		return c.orderedWindow(commands)
+	}
 	most := c.transport.Begin(len(commands))
 	c.transport.End(0, 0)
 	groups, ordered := map[string]*group{}, false
@@ -160,15 +171,67 @@ func (c *conn) windowOf(commands [][][]byte) *window {
 		if n > len(w.groups) {
 			w.groups, groups[string(p)] = append(w.groups, u.group), u.group
 		}
-		for _, args := range u.runs {
-			for _, word := range args {
-				size += len(word)
-			}
-		}
-		w.units, w.commands, u.group.commands = append(w.units, u), w.commands+len(u.sent), append(u.group.commands, u.runs...)
+		size += u.sizeBytes()
+		w.add(u)
 	}
 	if len(w.units) == len(w.groups) {
 		return nil
+	}
+	return w
+}
+
+func (u *unit) sizeBytes() (size int) {
+	for _, args := range u.runs {
+		for _, word := range args {
+			size += len(word)
+		}
+	}
+	return size
+}
+
+func (w *window) add(u unit) {
+	w.units = append(w.units, u)
+	w.commands += len(u.sent)
+	u.group.commands = append(u.group.commands, u.runs...)
+}
+
+// maxShardChanges is how often a pipeline may turn to another shard for its parts to run one after the other. That takes no more rounds than a
+// transaction across shards, and locks nothing.
+const maxShardChanges = 3
+
+// orderedWindow is windowOf with only one group.
+func (c *conn) orderedWindow(commands [][][]byte) *window {
+	var units []unit
+	var traits engine.Traits
+	rule, shard, changes, beforeChange, keys := c.rule(), -1, 0, 0, 0
+	for taken, size := 0, 0; taken < len(commands) && size < maxJoinedBytes; {
+		u, ok := c.unitOf(commands[taken:])
+		traits, keys = traits|u.traits, keys+len(u.keys)
+		if !ok || !traits.Has(engine.Writes) && keys > txn.MaxKeys { // so many reads need no locks
+			break
+		}
+		for _, key := range u.keys {
+			if shard >= 0 && rule.ShardOf(key) != shard {
+				changes++
+			}
+			shard = rule.ShardOf(key)
+		}
+		if changes == 0 {
+			beforeChange++
+		}
+		units = append(units, u)
+		taken, size = taken+len(u.sent), size+u.sizeBytes()
+	}
+	if changes <= maxShardChanges {
+		units = units[:beforeChange]
+	}
+	if len(units) < 2 {
+		return nil
+	}
+	w := &window{path: round, groups: []*group{{call: call{conn: c}}}}
+	for _, u := range units {
+		u.group = w.groups[0]
+		w.add(u)
 	}
 	return w
 }
@@ -223,7 +286,11 @@ func (g *group) run(by path) {
 		g.unanswered = engine.ErrDeclined // it needs other rights than a round checks
 		return
 	}
-	switch r, err := g.executeBy([]path{by}, p, f); {
+	paths := []path{by}
+	if by == round && len(g.commands) > 1 && g.joinsShards() && !g.withinPartition(f.Keys) {
+		paths = plan(p, f, g.cfg.Topology().Namespace(g.namespace))
+	}
+	switch r, err := g.executeBy(paths, p, f); {
 	case err == nil:
 		if g.reply = engine.AppendReply(nil, g.counted(r.Reply), g.resp3); g.late {
 			g.unanswered = errNoRoom

@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
@@ -14,7 +15,8 @@ const (
 	// one in an ordinary namespace. It is not atomic for several keys, or for one that is named twice, so a conditional namespace
 	// takes it only for one use.
 	direct path = iota
-	// round runs it within a Paxos round, at the node that has the rounds of its key or partition.
+	// round runs it within a Paxos round, at the node that has the rounds of its key or partition. If it uses several shards, a transaction
+	// across these takes the place of the round.
 	round
 	// transaction runs it here, as an optimistic transaction.
 	transaction
@@ -24,10 +26,7 @@ const (
 // node does not know the namespace; the cluster then decides.
 func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace) []path {
 	conditional, lone, writes := ns != nil && ns.Conditional, !p.Multi && len(p.Commands) == 1, f.Any.Has(engine.Writes)
-	shared := false
-	if conditional {
-		_, shared = ns.Partition.OfAll(f.Keys)
-	}
+	shared := conditional && fitsRound(ns.Partition, f.Keys)
 	switch {
 	case lone && f.All.Has(engine.Direct) && f.Mentions <= 1 && !(shared && f.Any.Has(engine.Edits)):
 		return []path{direct}
@@ -43,6 +42,15 @@ func plan(p *engine.Program, f engine.Footprint, ns *topology.Namespace) []path 
 		return []path{round, transaction}
 	}
 	return []path{transaction}
+}
+
+// fitsRound reports whether the path round takes a program on some stored keys, with all limits of a partition.
+func fitsRound(rule partition.Rule, keys [][]byte) bool {
+	if rule.Shards() > 0 {
+		return true
+	}
+	_, shared := rule.OfAll(keys)
+	return shared
 }
 
 func fitsTransaction(f engine.Footprint) bool {

@@ -124,7 +124,7 @@ func (c *call) outsideOnly() string {
 		return "all its keys must be in one namespace and database, so send SELECT before MULTI"
 	case def.TraitsOf(c.args).Has(engine.NoMulti):
 		return "send it before MULTI or after EXEC"
-	case def.Has(engine.AllKeys) && !engine.OnePartition(c.rule()):
+	case def.Has(engine.AllKeys) && !c.rule().IsKeyspace():
 		return "it does not name its keys"
 	}
 	return ""

@@ -97,7 +97,7 @@ func swapdb(c *call) any {
 		integerIn(c.args[1+i], math.MinInt32, math.MaxInt32, "ERR invalid "+which+" DB index")
 	}
 	first, second := c.in(c.databaseIn(c.args[1])), c.in(c.databaseIn(c.args[2]))
-	require(OnePartition(c.Rule), "ERR SWAPDB needs a namespace that is one partition")
+	require(c.Rule.IsKeyspace(), "ERR SWAPDB needs a namespace that is one partition, or has shards")
 	if first.space.Database == second.space.Database {
 		return OK
 	}

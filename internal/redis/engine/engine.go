@@ -28,7 +28,8 @@ type Rows interface {
 	Put(key, value []byte, expiry Expiry, frees bool) error
 	// Scan yields the keys of users in order, until yield returns false.
 	Scan(r Range, yield func(key, value []byte) bool) error
-	// Holds reports whether a script may use a key that it has not declared.
+	// Holds reports whether a script may use a key that it has not declared. In a sharded namespace it always may, and this says whether the
+	// key is in the shard that runs it.
 	Holds(key []byte) bool
 }
 
@@ -88,7 +89,7 @@ type Env struct {
 	Receivers func(ctx context.Context, namespace string, channel []byte) int
 	// Interest is set at the node that runs the rounds of the keys. Only that node knows whether somebody waits for them.
 	Interest *waiting.Interest
-	// Keyspace is nil outside the rounds of a namespace that is one partition.
+	// Keyspace is nil outside the rounds and transactions of a namespace that is one partition or has shards.
 	Keyspace Keyspace
 	// HasDatabase reports whether SELECT of a number gives a database of a namespace, and not another namespace.
 	HasDatabase func(namespace string, n database.Number) bool
@@ -164,6 +165,9 @@ func (x *execution) runProgram() (err error) {
 	p, reply := x.program, &x.result.Reply
 	if p.Counts {
 		return x.replyWithCounts()
+	}
+	if p.Samples {
+		return x.replyWithSample()
 	}
 	if p.Probes {
 		*reply = []byte{blockedMark}

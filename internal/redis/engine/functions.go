@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/function"
@@ -33,7 +34,7 @@ func fcall(c *call) any {
 func (c *call) currentLibraries() *function.Libraries {
 	var libraries *function.Libraries
 	var err error
-	if OnePartition(c.Rule) || c.changedLibraries || c.rows.Holds([]byte(database.FunctionsDigest)) {
+	if c.Rule == partition.None || c.changedLibraries || c.rows.Holds([]byte(database.FunctionsDigest)) {
 		libraries, err = c.Functions.Read(c.Namespace, func(key []byte) ([]byte, error) { return c.row(key).Value, nil })
 	} else {
 		libraries, err = c.Functions.Recent(c.ctx, c.Namespace)

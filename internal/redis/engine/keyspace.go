@@ -14,7 +14,7 @@ import (
 
 // This file has the commands that are about a whole database, and take constant time where the rows are a Keyspace.
 
-// Keyspace is what the round of a namespace that is one partition offers besides Rows. Each method may decline, and a scan then does its job.
+// Keyspace is what a namespace that is one partition, or has shards, offers besides Rows. Each method may decline, and a scan then does its job.
 type Keyspace interface {
 	// Count returns tallies that add up to those of all keys. Each has a stored key that says to which database it belongs.
 	Count() (_ []census.SectionTally, known bool, _ error)
@@ -60,6 +60,16 @@ func (x *execution) replyWithCounts() error {
 		}
 	}
 	return nil
+}
+
+// replyWithSample runs a program with Samples.
+func (x *execution) replyWithSample() error {
+	stored, err := x.Keyspace.Sample(x.program.Database.KeyRanges())
+	if stored != nil {
+		_, key, _ := x.program.Database.Split(stored)
+		x.result.Reply = AppendReply(nil, bulk(present(key)), x.program.RESP3)
+	}
+	return err
 }
 
 // KeyCounts returns what a program with Counts has found.
@@ -135,7 +145,7 @@ func HasFlushSyntax(args [][]byte) bool {
 // that flush a small database again and again would otherwise keep the watches of all databases listing.
 var maxFlushedKeys = metamorphic.Limit("engine.maxFlushedKeys", 256, 1)
 
-// flush serves FLUSHDB and FLUSHALL in a namespace that is one partition.
+// flush serves FLUSHDB and FLUSHALL in a namespace that is one partition or has shards.
 func flush(c *call) any {
 	require(HasFlushSyntax(c.args), ErrSyntax)
 	databases := []database.Number{c.program.Database}

@@ -28,8 +28,10 @@ type Program struct {
 	Impatient bool
 	// Probes makes a program without commands reply with the states of its watched keys: see Result.States.
 	Probes bool
-	// Counts makes a program without commands reply with the numbers of keys: see Result.KeyCounts.
+	// Counts makes a program without commands reply with the numbers of keys in the shard that runs it: see Result.KeyCounts.
 	Counts bool
+	// Samples makes it reply as RANDOMKEY would for that shard, or with nothing if it has found no key quickly.
+	Samples bool
 	// IsAway is set if the client has selected another namespace than its home, and so cannot select the other databases of that.
 	IsAway bool
 }
@@ -129,7 +131,8 @@ const (
 	flagAway      = database.Count << databaseShift
 	// flagRankWithScore is set for ZRANK or ZREVRANK with an option. Older nodes would ignore that, whereas they refuse all other new options.
 	flagRankWithScore = 2 * flagAway
-	knownFlags        = 2*flagCounts - 1 | (database.Count-1)<<databaseShift | flagAway | flagRankWithScore
+	flagSamples       = 2 * flagRankWithScore
+	knownFlags        = 2*flagCounts - 1 | (database.Count-1)<<databaseShift | flagAway | flagRankWithScore | flagSamples
 
 	blockedMark = 0
 )
@@ -163,7 +166,7 @@ func (p *Program) Encode() []byte {
 	b := binary.AppendUvarint(make([]byte, 0, size), flag(p.RESP3, flagRESP3)|flag(p.Multi, flagMulti)|flag(p.Woken, flagWoken)|
 		flag(p.ShortReply, flagShortReply)|flag(p.Impatient, flagImpatient)|flag(p.Probes, flagProbes)|flag(escapes, flagEscapes)|
 		flag(p.Counts, flagCounts)|flag(p.IsAway, flagAway)|flag(slices.ContainsFunc(p.Commands, ranksWithScore), flagRankWithScore)|
-		uint64(p.Database.Index())<<databaseShift)
+		flag(p.Samples, flagSamples)|uint64(p.Database.Index())<<databaseShift)
 	b = binary.AppendUvarint(b, uint64(len(p.Watches)))
 	for _, w := range p.Watches {
 		b = varint.AppendBytes(b, w.Key)
@@ -190,7 +193,7 @@ func DecodeProgram(b []byte) (_ *Program, ok bool) {
 	flags := in.Number()
 	p := &Program{RESP3: flags&flagRESP3 != 0, Multi: flags&flagMulti != 0, Woken: flags&flagWoken != 0, ShortReply: flags&flagShortReply != 0}
 	p.Impatient, p.Probes, p.Database = flags&flagImpatient != 0, flags&flagProbes != 0, database.Number(flags>>databaseShift%database.Count)
-	p.Counts, p.IsAway = flags&flagCounts != 0, flags&flagAway != 0
+	p.Counts, p.Samples, p.IsAway = flags&flagCounts != 0, flags&flagSamples != 0, flags&flagAway != 0
 	for n := in.Number(); n > 0 && !in.Bad; n-- {
 		w := Watch{Key: in.Bytes()}
 		if in.Number() != 0 {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/collection"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
@@ -14,12 +13,6 @@ import (
 )
 
 // This file has the commands that list keys.
-
-// OnePartition reports whether a rule puts all keys into one partition. Only then can a script or transaction scan them.
-func OnePartition(rule partition.Rule) bool {
-	_, one := rule.OfAll(nil)
-	return one
-}
 
 // scanKeys yields the keys of the call's database that have the prefix of the range, and perhaps others. The start of the range is a
 // stored key. At a key of another database, the scan continues with the next range of its own.

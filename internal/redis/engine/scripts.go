@@ -81,7 +81,8 @@ func (c *call) runScript(s *script.Script) any {
 			return AppendReply(nil, refused, resp3), nil
 		}
 		for _, key := range cmd.Keys(args) {
-			if !c.rows.Holds(c.stored(key)) && !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
+			mayBeUndeclared := c.Rule.Shards() > 0 || c.rows.Holds(c.stored(key))
+			if !mayBeUndeclared && !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
 				return nil, refusal("the script uses the key %s, which is not among its KEYS: name it there; nothing was written", parse.Quote(string(key[:min(len(key), 128)])))
 			}
 		}
@@ -121,7 +122,7 @@ func (c *call) notFromScript(cmd *Command, args [][]byte, writes bool) Error {
 		return "ERR Unknown Redis command called from script"
 	case !cmd.Fits(args):
 		return "ERR Wrong number of args calling Redis command from script"
-	case cmd.Has(NoScript) || cmd.Has(AllKeys) && !OnePartition(c.Rule):
+	case cmd.Has(NoScript) || cmd.Has(AllKeys) && !c.Rule.IsKeyspace():
 		return "ERR This Redis command is not allowed from script"
 	case cmd.Has(Writes|Publishes) && !writes:
 		return "ERR Write commands are not allowed from read-only scripts."
