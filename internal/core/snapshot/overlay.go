@@ -30,8 +30,8 @@ type Images interface {
 }
 
 // Overlay returns the records that all members put over their images, in the order of their keys. With them, the greatest record of any
-// quorum of replicas is that of the snapshot, and so is the record of a copy. The last one may have range tombstones, which
-// members apply to their stored rows.
+// quorum of replicas is that of the snapshot, and so is the record of a copy. The last ones may have the range tombstones of
+// their partitions, which members apply to their stored rows.
 func Overlay(images Images, rule partition.Rule, quorum int, pending [][]byte) (partition.Rows, error) {
 	r := &resolver{images: images, rule: rule, quorum: quorum, keys: map[string]*keyState{}}
 	var registers, rows [][]byte
@@ -49,9 +49,6 @@ func Overlay(images Images, rule partition.Rule, quorum int, pending [][]byte) (
 	if err != nil {
 		return nil, err
 	}
-	if rule == partition.None && !mutant.On("snapshot-without-tombstones") { // an image that lacks them has the rows that they delete
-		rows = append(rows, tombstonesKey)
-	}
 	if err := r.readStored(append(rows, leftOut...), true); err != nil {
 		return nil, err
 	}
@@ -60,8 +57,6 @@ func Overlay(images Images, rule partition.Rule, quorum int, pending [][]byte) (
 	}
 	return r.resolveLocks()
 }
-
-var tombstonesKey = partition.TombstonesKey(partition.HeadKey(nil))
 
 type resolver struct {
 	images Images
@@ -186,12 +181,23 @@ func (r *resolver) resolveLocks() (overlay partition.Rows, _ error) {
 		}
 		overlay = append(overlay, partition.Row{Key: []byte(key), Record: record.Encode(rec)})
 	}
-	cleared := r.keys[string(tombstonesKey)]
-	if r.rule != partition.None || cleared == nil || cleared.Record.Kind != record.Value {
-		return overlay, nil
+	return r.withRangeTombstones(overlay), nil
+}
+
+// withRangeTombstones removes the rows that the range tombstones of their own shards delete, and appends the rows of those.
+func (r *resolver) withRangeTombstones(overlay partition.Rows) partition.Rows {
+	var rows partition.Rows
+	byShard := map[int]partition.RangeTombstones{}
+	for shard, head := range r.rule.Heads() {
+		key := partition.TombstonesKey(head)
+		if s := r.keys[string(key)]; s != nil && s.Record.Kind == record.Value {
+			byShard[shard] = partition.DecodeRangeTombstones(s.Record.Payload)
+			rows = append(rows, partition.Row{Key: key, Record: record.Encode(s.Record)})
+		}
 	}
-	overlay = partition.DecodeRangeTombstones(cleared.Record.Payload).Filter(overlay)
-	return append(overlay, partition.Row{Key: tombstonesKey, Record: record.Encode(cleared.Record)}), nil
+	slices.SortFunc(rows, func(a, b partition.Row) int { return bytes.Compare(a.Key, b.Key) }) // shard 10 precedes shard 2
+	overlay = slices.DeleteFunc(overlay, func(row partition.Row) bool { return byShard[r.rule.ShardOf(row.Key)].Deletes(row.Key, row.Record) })
+	return append(overlay, rows...)
 }
 
 // keysOfLocks returns the keys that the known locks name.

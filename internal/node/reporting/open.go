@@ -106,13 +106,15 @@ func (s *Service) openNewImage(ctx context.Context, ns *topology.Namespace, c *c
 }
 
 func (s *Service) openImage(ctx context.Context, ns *topology.Namespace, c *copySet, timestamp hlc.Timestamp) error {
-	kept, err := s.snapshots.Keep(ctx, ns, timestamp, snapshot.UsualKeep)
-	if err != nil {
+	if _, err := s.snapshots.Keep(ctx, ns, timestamp, snapshot.UsualKeep); err != nil {
 		return err
 	}
-	c.vnodes = slices.DeleteFunc(c.vnodes, func(v uint32) bool { return ns.HasOnePartition() && len(kept.Replicas(v)) == 0 })
+	if ns.Partition.IsKeyspace() { // its other vnodes are empty, and have no images
+		used := s.cfg.Fence.Topology().VnodesOf(ns)
+		c.vnodes = slices.DeleteFunc(c.vnodes, func(v uint32) bool { return !slices.Contains(used, v) })
+	}
 	image, err := s.snapshots.Images.At(timestamp, ns.ID, c.vnodes...)
-	if len(c.vnodes) == 0 { // the partition is on another node
+	if len(c.vnodes) == 0 { // all records are on other nodes
 		c.records, err = s.cfg.Store.Snapshot()
 		c.check = func() error { return nil }
 	} else if err == nil {

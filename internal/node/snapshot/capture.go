@@ -66,14 +66,11 @@ func (k *Taker) newCapture(wanted scope, maxHold time.Duration) (*capture, error
 		Taker: k, id: rand.Uint64(), topology: t, namespace: ns, quorum: quorum.Majority.Need(ns.N), maxHold: maxHold,
 		candidates: map[uint32][]candidate{}, asked: map[uint64][]uint32{},
 	}
-	first, end := wanted.vnode, wanted.vnode+1
-	if ns.HasOnePartition() {
-		first = t.VnodeOf(ns, partition.HeadKey(nil))
-		end = first + 1
-	} else if wanted.vnode == AllVnodes {
-		first, end = 0, t.Vnodes
+	vnodes := []uint32{wanted.vnode}
+	if wanted.vnode == AllVnodes {
+		vnodes = t.VnodesOf(ns)
 	}
-	for v := first; v < end; v++ {
+	for _, v := range vnodes {
 		if err := c.addVnode(v); err != nil {
 			return nil, err
 		}
@@ -143,6 +140,9 @@ func (c *capture) run(ctx context.Context) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
+	if !mutant.On("snapshot-without-tombstones") {
+		pending = append(pending, c.tombstonesKeys()...)
+	}
 	overlay, err := snapshot.Overlay(imageReader{c, ctx}, c.namespace.Partition, c.quorum, pending)
 	if err != nil {
 		return nil, err
@@ -163,6 +163,17 @@ func (c *capture) run(ctx context.Context) (*Snapshot, error) {
 		}
 	}
 	return s, nil
+}
+
+// tombstonesKeys returns the keys of the range tombstones that the captured vnodes can have. They always count as pending, because an image
+// that lacks them has the rows that they delete.
+func (c *capture) tombstonesKeys() (keys [][]byte) {
+	for _, head := range c.namespace.Partition.Heads() {
+		if c.candidates[c.topology.VnodeOf(c.namespace, head)] != nil {
+			keys = append(keys, partition.TombstonesKey(head))
+		}
+	}
+	return keys
 }
 
 func (c *capture) membersOf(vnode uint32) []candidate {

@@ -193,7 +193,7 @@ func (s *Images) Publish(_ context.Context, r *replicav1.PublishRequest) (*repli
 	ns := s.cfg.Topology().NamespaceByID(im.request.GetNamespace())
 	for _, e := range r.GetOverlay() {
 		if ns != nil && ns.HasHeads() && partition.IsTombstonesKey(e.GetKey()) {
-			im.SetRangeTombstones(partition.Rows{{Key: e.GetKey(), Record: bytes.Clone(e.GetRecord())}}.RangeTombstones())
+			im.SetRangeTombstones(vnodeOf(e.GetKey()), partition.Rows{{Key: e.GetKey(), Record: bytes.Clone(e.GetRecord())}}.RangeTombstones())
 		}
 		im.Overlay(storage.Overlaid{Vnode: vnodeOf(e.GetKey()), Key: bytes.Clone(e.GetKey()), Record: bytes.Clone(e.GetRecord())})
 		size += len(e.GetKey()) + len(e.GetRecord())

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -24,8 +23,8 @@ type Image struct {
 	// snapshot is nil after Close.
 	snapshot *pebble.Snapshot
 	overlay  overlay
-	// tombstones are the range tombstones of the one namespace that is read. Those of the store may be earlier or later.
-	tombstones atomic.Pointer[partition.RangeTombstones]
+	// tombstones are the range tombstones of the one namespace that is read, by vnode. Those of the store may be earlier or later.
+	tombstones map[uint32]partition.RangeTombstones
 }
 
 // Overlaid is a record that takes the place of the stored one in an image.
@@ -38,7 +37,7 @@ type Overlaid struct {
 // called before the store is closed.
 func (s *Store) Capture() *Image {
 	s.GC.applies.wait()
-	return &Image{store: s, snapshot: s.db.NewSnapshot()}
+	return &Image{store: s, snapshot: s.db.NewSnapshot(), tombstones: map[uint32]partition.RangeTombstones{}}
 }
 
 // AwaitSyncs returns when all records that are visible are on disk.
@@ -64,14 +63,17 @@ func (im *Image) Overlay(records ...Overlaid) {
 	im.overlay = append(im.overlay, records...)
 }
 
-// SetRangeTombstones makes reads skip the stored rows that they delete.
-func (im *Image) SetRangeTombstones(all partition.RangeTombstones) { im.tombstones.Store(&all) }
+// SetRangeTombstones makes reads skip the stored rows of a vnode that they delete.
+func (im *Image) SetRangeTombstones(vnode uint32, all partition.RangeTombstones) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.tombstones[vnode] = all
+}
 
-func (im *Image) rangeTombstones(Place) partition.RangeTombstones {
-	if all := im.tombstones.Load(); all != nil {
-		return *all
-	}
-	return nil
+func (im *Image) rangeTombstones(p Place) partition.RangeTombstones {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.tombstones[p.Vnode]
 }
 
 func (im *Image) iterator(options *pebble.IterOptions) (*pebble.Iterator, overlay, error) {

@@ -331,14 +331,20 @@ func (s *Snapshot) scan(namespace uint32, vnodes []uint32, start, end []byte, ex
 	return overlaid.end(s.engine.valueError(m.visit(&s.task, s.skipCleared(namespace, vnodes, overlaid.visit))))
 }
 
-// skipCleared wraps the visitor of the records of some vnodes. Only one vnode of a namespace can have range tombstones.
+// skipCleared wraps the visitor of the records of some vnodes. Each vnode has its own range tombstones.
 func (s *Snapshot) skipCleared(namespace uint32, vnodes []uint32, visit func(vnode uint32, key, rec []byte) bool) func(vnode uint32, key, rec []byte) bool {
+	byVnode := map[uint32]partition.RangeTombstones{}
 	for _, v := range vnodes {
 		if all := s.tombstones(Place{namespace, v}); all != nil {
-			return func(vnode uint32, key, rec []byte) bool { return all.Deletes(key, rec) || visit(vnode, key, rec) }
+			byVnode[v] = all
 		}
 	}
-	return visit
+	if len(byVnode) == 0 {
+		return visit
+	}
+	return func(vnode uint32, key, rec []byte) bool {
+		return byVnode[vnode].Deletes(key, rec) || visit(vnode, key, rec)
+	}
 }
 
 // ScanVnodes is Scan in the order of vnodes, and of keys within each, which is cheaper
