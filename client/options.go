@@ -135,7 +135,7 @@ func TTL(d time.Duration) CallOption { return func(c *callConfig) { c.TTL = d } 
 func ExpiresAt(at time.Time) CallOption { return func(c *callConfig) { c.ExpiresAt = at } }
 
 // Reverse makes Scan and ScanPage return a range from its last key to its first. Start and End keep their meaning. The range must be
-// within one partition.
+// within one partition, unless the namespace is sharded.
 func Reverse() CallOption { return func(c *callConfig) { c.Reverse = true } }
 
 // Traced records the timeline of a call: see Client.Trace.

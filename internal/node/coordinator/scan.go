@@ -151,7 +151,7 @@ type scan struct {
 	ns   *topology.Namespace
 	// fallback applies where too few slots are live for spec.
 	fallback kvv1.Fallback
-	// vnodes are those that may have keys of the range, at equal distances. head is set if these share a partition.
+	// vnodes are those that may have keys of the range, in order. head is set if these share a partition.
 	vnodes []uint32
 	head   []byte
 	// digests is set while the replicas of a partition are expected to agree, so that only one sends its records.
@@ -247,7 +247,8 @@ func (s *scan) round() error {
 	if err != nil {
 		return err
 	}
-	if ns.Partition != s.ns.Partition || s.snapshot != nil && ns.ID != s.ns.ID {
+	placedAlike := ns.Partition == s.ns.Partition && ns.ShardVnodes == s.ns.ShardVnodes
+	if !placedAlike || (s.snapshot != nil && ns.ID != s.ns.ID) {
 		return errSwapped(ns.Name)
 	}
 	if s.last != nil {
@@ -257,6 +258,9 @@ func (s *scan) round() error {
 	parts, asked, err := s.assign(t, ns)
 	if err != nil {
 		return err
+	}
+	if s.req.GetReverse() {
+		parts = s.splitParts(asked)
 	}
 	if err := s.ask(t, ns, parts); err != nil {
 		return err
@@ -410,7 +414,8 @@ func (s *scan) merge(t *topology.Topology, parts []*part, vnodes []asked) error 
 		}
 		v := vnodes[0]
 		if len(vnodes) > 1 {
-			v = vnodes[(t.VnodeOf(s.ns, key)-s.vnodes[0])/(s.vnodes[1]-s.vnodes[0])]
+			at, _ := slices.BinarySearch(s.vnodes, t.VnodeOf(s.ns, key))
+			v = vnodes[at]
 		}
 		if s.snapshot != nil {
 			rec, whole, err := s.takeGreatest(v.parts, key)

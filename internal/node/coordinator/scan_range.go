@@ -23,25 +23,38 @@ func (s *scan) selectRange() error {
 		s.end = rule.UserEnd(s.end)
 	}
 	p, within := rule.OfRange(s.start, s.end)
+	mayReverse := within || rule.IsKeyspace()
+	if s.req.GetReverse() && mayReverse && s.c.cfg.Observer != nil {
+		s.c.cfg.Observer.ObserveReverseScan(s.ns.Name, s.start, s.end)
+	}
 	switch {
 	case within:
-		if s.req.GetReverse() && s.c.cfg.Observer != nil {
-			s.c.cfg.Observer.ObserveReverseScan(s.ns.Name, s.start, s.end)
-		}
 		s.head, s.digests = partition.HeadKey(p), true
 		s.vnodes = []uint32{t.VnodeOf(s.ns, s.head)}
 		if sampled() {
 			s.c.drawPartition(s.ns, s.head, false)
 		}
-	case s.req.GetReverse() && (len(s.end) == 0 || bytes.Compare(s.start, s.end) < 0):
+	case s.req.GetReverse() && !mayReverse && (len(s.end) == 0 || bytes.Compare(s.start, s.end) < 0):
 		return kverror.AsError(s.ns.ErrNoPartition())
 	default:
-		s.vnodes = make([]uint32, t.Vnodes)
-		for v := range t.Vnodes {
-			s.vnodes[v] = v
-		}
+		s.vnodes = t.VnodesOf(s.ns)
 	}
 	return nil
+}
+
+// splitParts returns a part for each vnode of each node, and puts these into vnodes. A replica reads only one vnode at a time in reverse.
+func (s *scan) splitParts(vnodes []asked) (parts []*part) {
+	for at, v := range s.vnodes {
+		own := topology.Convert(vnodes[at].parts, func(p *part) *part {
+			if slices.Contains(p.full, v) {
+				return &part{node: p.node, full: []uint32{v}}
+			}
+			return &part{node: p.node, header: []uint32{v}}
+		})
+		vnodes[at].parts = own
+		parts = append(parts, own...)
+	}
+	return parts
 }
 
 // skipThrough removes a key from the range, and all that precede it.
@@ -82,7 +95,7 @@ const (
 	groupPageBytes   = 128 << 10
 )
 
-// vnodeGroup is some consecutive vnodes of a scan. Groups shrink while each needs several pages, and grow otherwise. So a large namespace is
+// vnodeGroup is some consecutive elements of scan.vnodes. Groups shrink while each needs several pages, and grow otherwise. So a large namespace is
 // soon read in the order of the stores, and a copy is written in it: Pebble can then move many tables down without rewriting them.
 type vnodeGroup struct{ first, width int }
 
@@ -100,10 +113,10 @@ func groupOf(token []byte) (_ vnodeGroup, within []byte) {
 
 // IsUnscanned reports whether a scan of a whole namespace by vnodes has read nothing of a key's vnode, if the scan continues with a token.
 func IsUnscanned(t *topology.Topology, ns *topology.Namespace, key, token []byte) bool {
-	// A token counts places in scan.vnodes. The scan of a namespace with one partition has only that partition's vnode there.
+	// A token counts places in scan.vnodes. The scan of a namespace with one partition, or with shards, has only their vnodes there.
 	place := int(t.VnodeOf(ns, key))
-	if _, onePartition := ns.Partition.OfRange(nil, nil); onePartition && !mutant.On("one-partition-left-to-scan") {
-		place = 0
+	if ns.Partition.IsKeyspace() && !mutant.On("one-partition-left-to-scan") {
+		place = ns.Partition.ShardOf(key)
 	}
 	g, within := groupOf(token)
 	if len(within) > 0 {

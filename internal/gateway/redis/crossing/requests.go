@@ -34,7 +34,7 @@ func (s *Sampler) ObserveReverseScan(namespace string, start, end []byte) {
 	}
 	m.observed.Add(1)
 	m.note(func() string { return "scan in reverse" }, start, func(rule partition.Rule) verdict {
-		if _, within := rule.OfRange(start, end); within {
+		if _, within := rule.OfRange(start, end); within || rule.IsKeyspace() {
 			return verdict{}
 		}
 		return verdict{failure: "its range must stay within one partition", keys: [][]byte{start}}
