@@ -25,9 +25,13 @@ func (ns *Namespace) readKind() {
 		ID          uint32
 		Conditional bool
 		Partition   string
+		Shards      int
 	}
 	_ = json.Unmarshal(ns.Settings, &settings)
 	rule, _ := partition.Parse(settings.Partition)
+	if settings.Shards != 0 {
+		rule, _ = partition.Sharded(settings.Shards)
+	}
 	ns.id, ns.Kind = settings.ID, Kind{settings.Conditional, rule}
 }
 

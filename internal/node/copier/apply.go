@@ -41,7 +41,7 @@ func sizeOf(r *copied) int { return len(r.Key) + len(r.Value) + 32 }
 // apply makes the target have some records of the source. scanned says that they are a page of the scan.
 func (c *copier) apply(ctx context.Context, records []*copied, scanned bool) (err error) {
 	if c.isClearing(records) {
-		return c.store(ctx, records, false)
+		return c.clear(ctx, records[0])
 	}
 	fitting := records[:0:0]
 	for _, r := range records {

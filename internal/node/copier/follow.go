@@ -171,7 +171,10 @@ func (c *copier) follow(ctx context.Context) error {
 		return err
 	}
 	if c.aheadMs = c.aheadBy(&first, time.Now()); len(c.at.GetToken()) == 0 {
-		c.advance(func(at *topologyv1.Checkpoint) { at.Token, at.Watermark = first.Token, first.Timestamp })
+		c.advance(func(at *topologyv1.Checkpoint) {
+			at.Token, at.Watermark = first.Token, first.Timestamp
+			at.Cleared = first.Timestamp // the feed may repeat an earlier flush, which would delete what the scan has copied
+		})
 		if !mutant.On("copy-before-checkpoint") { // the next term copies (rule 14)
 			c.reached(0)
 			<-ctx.Done()

@@ -5,6 +5,9 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
@@ -24,8 +27,14 @@ import (
 type pageMover struct {
 	*copier
 	// known caches the index, by the identifiers of collections.
-	known map[string]placement
+	known struct {
+		sync.Mutex
+		byID map[string]placement
+	}
 }
+
+// collectionsAtOnce is how many collections are placed concurrently, so that their entries share rounds.
+const collectionsAtOnce = 64
 
 var maxKnown = metamorphic.Limit("copier.maxKnown", 1<<14, 2)
 
@@ -37,9 +46,9 @@ type placement struct {
 }
 
 // indexKey returns the key of a collection's entry. It is that of a page without an owner, which the sweeper deletes after the switch.
-func indexKey(id []byte) []byte {
+func (m *pageMover) indexKey(id []byte) []byte {
 	other := topology.Convert(id, func(b byte) byte { return ^b })
-	return partition.Rule{}.PageKey(other, other, partition.OwnerPage+1)
+	return m.target.Partition.PageKey(other, other, partition.OwnerPage+1)
 }
 
 // place returns some records with their keys in the target, apart from the pages that are not needed.
@@ -47,13 +56,9 @@ func (m *pageMover) place(ctx context.Context, records []*copied) (placed []*cop
 	if !mutant.On("notes-taken-for-pages") { // they have no owner, and the source cannot be asked for one during a hold
 		records = slices.DeleteFunc(records, func(r *copied) bool { return collection.IsNote(r.Key) })
 	}
-	for _, r := range records {
-		if partition.IsPage(r.Key) && !r.Deleted && m.target.Partition != partition.None {
-			if id, number := partition.SplitPageKey(r.Key); number == partition.OwnerPage {
-				if _, err := m.follow(ctx, id, r); err != nil {
-					return nil, err
-				}
-			}
+	if m.target.Partition != partition.None {
+		if err := m.followOwners(ctx, records); err != nil {
+			return nil, err
 		}
 	}
 	for _, r := range records {
@@ -78,6 +83,24 @@ func (m *pageMover) place(ctx context.Context, records []*copied) (placed []*cop
 		}
 	}
 	return placed, nil
+}
+
+// followOwners places the collections whose owner pages are among some records. A collection has only one live owner page.
+func (m *pageMover) followOwners(ctx context.Context, records []*copied) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(collectionsAtOnce)
+	for _, r := range records {
+		if !partition.IsPage(r.Key) || r.Deleted {
+			continue
+		}
+		if id, number := partition.SplitPageKey(r.Key); number == partition.OwnerPage {
+			group.Go(func() error {
+				_, err := m.follow(ctx, id, r)
+				return err
+			})
+		}
+	}
+	return group.Wait()
 }
 
 // askSource places a collection whose owner page has not been copied yet. It has no owner if it is garbage. The answer may be later than
@@ -107,10 +130,13 @@ func (m *pageMover) get(ctx context.Context, c *client.Client, ns *topology.Name
 
 // lookUp returns the entry of a collection. It completes a move that an earlier copier has begun.
 func (m *pageMover) lookUp(ctx context.Context, id []byte) (placement, error) {
-	if p, ok := m.known[string(id)]; ok {
+	m.known.Lock()
+	p, isKnown := m.known.byID[string(id)]
+	m.known.Unlock()
+	if isKnown {
 		return p, nil
 	}
-	v, err := m.get(ctx, m.own, m.target, indexKey(id))
+	v, err := m.get(ctx, m.own, m.target, m.indexKey(id))
 	if err != nil {
 		return placement{}, err
 	}
@@ -139,7 +165,7 @@ func (m *pageMover) follow(ctx context.Context, id []byte, ownerPage *copied) (p
 
 func (m *pageMover) save(ctx context.Context, id []byte, p placement) error {
 	value := append(varint.AppendBytes(nil, p.owner), p.leaving...)
-	return m.store(ctx, []*copied{{Key: indexKey(id), Value: value, Timestamp: p.version.Timestamp, Incarnation: p.version.Incarnation}}, false)
+	return m.store(ctx, []*copied{{Key: m.indexKey(id), Value: value, Timestamp: p.version.Timestamp, Incarnation: p.version.Incarnation}}, false)
 }
 
 // settle moves the pages that a collection has left behind, and remembers its entry.
@@ -169,10 +195,12 @@ func (m *pageMover) settle(ctx context.Context, id []byte, p placement) (_ place
 			}
 		}
 	}
-	if m.known == nil || len(m.known) >= maxKnown {
-		m.known = map[string]placement{}
+	m.known.Lock()
+	defer m.known.Unlock()
+	if m.known.byID == nil || len(m.known.byID) >= maxKnown {
+		m.known.byID = map[string]placement{}
 	}
-	m.known[string(id)] = p
+	m.known.byID[string(id)] = p
 	return p, nil
 }
 

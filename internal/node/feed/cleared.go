@@ -54,7 +54,8 @@ func (w *watch) listAfterClearing(ctx context.Context) error {
 }
 
 // passClearing moves the position of a list past the range tombstones that have caused it. The list has all earlier writes, since a partition
-// decides them in order. From an earlier position, the watch would put deleted keys back, and then need another list.
+// decides them in order, and a flush locks all shards. From an earlier position, the watch would put deleted keys back, and then need another
+// list. The range tombstones of the other shards stand at the same time, so they are passed, too.
 func (w *watch) passClearing() {
 	if c := w.listedClearing; c != nil {
 		w.watermark = max(w.watermark, c.at)

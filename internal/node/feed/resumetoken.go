@@ -116,7 +116,7 @@ func (s *selection) vnodes(t *topology.Topology, ns *topology.Namespace) (out []
 	if _, one := ns.Partition.OfRange(s.start, s.end); one || string(s.end) == string(s.start)+"\x00" && len(s.start) > 0 {
 		return slices.DeleteFunc([]uint32{t.VnodeOf(ns, s.start)}, func(v uint32) bool { return !s.hasVnode(v) })
 	}
-	for v := range t.Vnodes {
+	for _, v := range t.VnodesOf(ns) {
 		if s.hasVnode(v) {
 			out = append(out, v)
 		}

@@ -105,6 +105,7 @@ func (f *Notifier) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var since time.Time // zero until the watch has begun
+	var cleared uint64  // the version of the last flush, which has a change for each shard
 	keys := client.Range{KeysOnly: true}
 	if f.cfg.Collections {
 		keys = client.Range{End: collection.NotesEnd()}
@@ -122,7 +123,10 @@ func (f *Notifier) Run(ctx context.Context) error {
 		case !change.Late && hlc.Timestamp(change.Timestamp).Time().Before(since):
 			// A young watch that loses a node receives the changes of some seconds before it began.
 		case change.Kind == client.Stored && f.cfg.Collections && partition.IsTombstonesKey(change.Key):
-			f.clear(change)
+			if change.Version.Timestamp != cleared {
+				cleared = change.Version.Timestamp
+				f.clear(change)
+			}
 		case change.Kind == client.Stored, change.Kind == client.Deleted:
 			f.add(change)
 		}
