@@ -42,7 +42,7 @@ type follower struct {
 
 // Follow keeps a namespace equal to a Redis until it is stopped, and continues where an earlier call has ended. It returns no error only if the
 // namespace has all writes, and no more have come for a moment.
-// REQUIRES: the namespace is conditional and one partition, and has no time to live.
+// REQUIRES: the namespace is conditional, is one partition or sharded, and has no time to live.
 func Follow(ctx context.Context, r *Redis, n Namespace, o Options) (Result, error) {
 	f := &follower{Options: &o, from: r, to: n, status: Status{Phase: Following, Lag: -1}}
 	for problem := ""; ; {

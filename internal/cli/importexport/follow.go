@@ -13,7 +13,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
-	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/migration"
 	"github.com/kvasirdb/kvasir/internal/present/display"
@@ -34,10 +33,10 @@ func openNamespace(ctx context.Context, cluster *connect.Connection, name string
 
 // toFollow returns the flags of kvctl namespace set that a namespace needs before it can follow a Redis, or "".
 func toFollow(ns *topology.Namespace) (flags string) {
-	if !ns.HasHeads() || ns.Partition != partition.None {
+	if !ns.IsKeyspace() {
 		flags = " --redis"
 	}
-	if ns.Partition.Groups() && ns.Partition != partition.None {
+	if ns.Partition.Groups() && !ns.Partition.IsKeyspace() {
 		flags += " --partition none"
 	}
 	if ns.TTL > 0 {
@@ -55,7 +54,7 @@ func follow(ctx context.Context, term *terminal.Terminal, cluster *connect.Conne
 	defer n.Client.Close()
 	if flags := toFollow(n.Namespace); flags != "" {
 		return kverror.Errorf(codes.FailedPrecondition, kverror.ReasonNotConditional,
-			"to follow a Redis, a namespace has to be one partition without a time to live, until the switch: run kvctl namespace set %s%s", parse.ShellWord(n.Name), flags)
+			"to follow a Redis, a namespace has to be one partition or sharded, and without a time to live, until the switch: run kvctl namespace set %s%s", parse.ShellWord(n.Name), flags)
 	}
 	m := &move{term: term, from: r.String(), to: "namespace " + n.Name}
 	return m.end(migration.Follow(context.WithoutCancel(ctx), r, n, m.options(ctx, f.redis.replace, f.partial)))

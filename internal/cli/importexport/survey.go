@@ -103,6 +103,9 @@ func commandsFor(s *migration.Survey, t *topology.Topology, r *migration.Redis, 
 	for _, k := range s.Stock {
 		size += k.Bytes
 	}
+	if ns != nil && ns.IsSharded() {
+		size /= int64(ns.Partition.Shards())
+	}
 	if needs := 3 * size; needs > int64(settings.MaxPartitionBytes) { // a sorted set has its members twice, and health warns at half
 		commands = append(commands, fmt.Sprintf("kvctl config set max_partition_bytes %dGiB", needs>>30+1))
 	}
