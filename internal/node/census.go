@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/pace"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
@@ -19,7 +18,7 @@ const (
 	censusSlice = 20 * time.Millisecond
 )
 
-// keepCensuses has the store count the keys of each database in the namespaces that are one partition, until ctx ends.
+// keepCensuses has the store count the keys of each database in the namespaces that are one partition or sharded, until ctx ends.
 func (n *Node) keepCensuses(ctx context.Context) {
 	censuses, bounds := &n.store.Census, database.Bounds()
 	changed := make(chan struct{}, 1)
@@ -72,11 +71,15 @@ func (n *Node) readCensus(ctx context.Context, p storage.Place, bounds [][]byte)
 	n.pacer.Yield(ctx, pace.Census, time.Since(began), nil)
 }
 
-// countedPlaces returns the places of the namespaces that are one partition. Those that this node does not hold are empty, and cost nothing.
+// countedPlaces returns the places of the namespaces that are one partition or sharded. Those that this node does not hold are empty, and cost nothing.
 func countedPlaces(t *topology.Topology) (places []storage.Place) {
 	for i := range t.Namespaces {
-		if ns := &t.Namespaces[i]; ns.IsOnePartition() && t.Formed() {
-			places = append(places, storage.Place{Namespace: ns.ID, Vnode: t.VnodeOf(ns, partition.HeadKey(nil))})
+		ns := &t.Namespaces[i]
+		if !ns.IsKeyspace() || !t.Formed() {
+			continue
+		}
+		for _, v := range t.VnodesOf(ns) {
+			places = append(places, storage.Place{Namespace: ns.ID, Vnode: v})
 		}
 	}
 	return places

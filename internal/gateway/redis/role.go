@@ -3,7 +3,6 @@ package redis
 import (
 	"strconv"
 
-	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/sentinel"
 )
@@ -101,13 +100,8 @@ func (c *call) liveReplicas() int {
 	if ns == nil || !t.Formed() || len(down) == 0 {
 		return c.replicas()
 	}
-	first, end := uint32(0), uint32(len(t.Ring))
-	if c.withinPartition(nil) {
-		first = t.VnodeOf(ns, partition.HeadKey(nil))
-		end = first + 1
-	}
 	least := ns.N
-	for vnode := first; vnode < end; vnode++ {
+	for _, vnode := range t.VnodesOf(ns) {
 		live := 0
 		for _, slot := range t.Slots(vnode, ns.N) {
 			if !down[slot.Read] {

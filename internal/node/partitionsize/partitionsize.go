@@ -160,7 +160,7 @@ func (m *Monitor) Measure(ctx context.Context) (err error) {
 	for _, p := range places {
 		if ns := t.NamespaceByID(p.Namespace); t.Holds(m.cfg.Self, p.Vnode, ns) && ctx.Err() == nil {
 			began := time.Now()
-			held[p], err = true, cmp.Or(m.measure(ctx, p, ns.Partition), err)
+			held[p], err = true, cmp.Or(m.measure(ctx, p, ns), err)
 			m.cfg.Pacer.Yield(ctx, pace.MeasurePartitions, time.Since(began), nil)
 		}
 	}
@@ -176,7 +176,7 @@ func (m *Monitor) Measure(ctx context.Context) (err error) {
 	return err
 }
 
-func (m *Monitor) measure(ctx context.Context, p storage.Place, rule partition.Rule) error {
+func (m *Monitor) measure(ctx context.Context, p storage.Place, ns *topology.Namespace) error {
 	last, next := m.of(p), &measurement{}
 	if last.use.Records == 0 || last.use.Bytes > smallBytes { // asking the tables costs more than measuring a small place
 		next.tableBytes = m.cfg.Store.TableBytes(p)
@@ -190,7 +190,7 @@ func (m *Monitor) measure(ctx context.Context, p storage.Place, rule partition.R
 		next.use = sum(next.use, s.Use)
 	}
 	if next.sizes = last.sizes; err == nil && next.use != last.use {
-		next.sizes, err = m.sizes(p, rule, spans)
+		next.sizes, err = m.sizes(p, ns, spans)
 	}
 	if err == nil {
 		m.places.Store(p, next)
@@ -203,20 +203,34 @@ func sum(a, b storage.Use) storage.Use {
 	return storage.Use{Records: a.Records + b.Records, Bytes: a.Bytes + b.Bytes}
 }
 
+// partitionOf returns the partition key of a key in a place. The bound of a span need not be a stored key, and would then hash to any shard.
+// So a shard is known by its vnode.
+func partitionOf(p storage.Place, ns *topology.Namespace) func(key []byte) string {
+	if shard := slices.Index(ns.ShardVnodes.All(), p.Vnode); shard >= 0 {
+		name := string(partition.OfHead(ns.Partition.Heads()[shard]))
+		return func([]byte) string { return name }
+	}
+	return func(key []byte) string {
+		name, _ := ns.Partition.Of(key)
+		return string(name)
+	}
+}
+
 // sizes counts each span for the partition of its first key. It reads the largest of those that end in another partition instead.
-func (m *Monitor) sizes(p storage.Place, rule partition.Rule, spans []storage.Span) (sizes []Size, err error) {
+func (m *Monitor) sizes(p storage.Place, ns *topology.Namespace, spans []storage.Span) (sizes []Size, err error) {
+	rule, nameOf := ns.Partition, partitionOf(p, ns)
 	uses := map[string]storage.Use{}
 	counts := func(key []byte) bool { return !rule.Reserves(key) || partition.IsPage(key) }
 	count := func(key []byte, u storage.Use) {
-		if name, _ := rule.Of(key); counts(key) {
-			uses[string(name)] = sum(uses[string(name)], u)
+		if name := nameOf(key); counts(key) {
+			uses[name] = sum(uses[name], u)
 		}
 	}
 	var mixed []int
 	spans = append(spans, storage.Span{}) // where the last one ends
 	for i, s := range spans[:len(spans)-1] {
 		start, end := []byte(s.Start), []byte(spans[i+1].Start)
-		if _, same := rule.OfAll([][]byte{start, end}); same && len(end) > 0 && counts(end) {
+		if nameOf(start) == nameOf(end) && len(end) > 0 && counts(end) {
 			count(start, s.Use)
 		} else {
 			mixed = append(mixed, i)

@@ -261,12 +261,10 @@ func (m *Monitor) follow(t *topology.Topology) {
 
 // places returns those of a namespace that this node serves reads of, and those among them whose first live replica it is.
 func (m *Monitor) places(t *topology.Topology, ns *topology.Namespace) (held, first []storage.Place) {
-	from, to := uint32(0), uint32(len(t.Ring))
-	if _, onePartition := ns.Partition.OfAll(nil); onePartition && t.Formed() {
-		from = t.VnodeOf(ns, nil)
-		to = from + 1
+	if !t.Formed() {
+		return nil, nil
 	}
-	for v := from; v < to; v++ {
+	for _, v := range t.VnodesOf(ns) {
 		ahead := false
 		for _, s := range t.Slots(v, ns.N) {
 			if p := (storage.Place{Namespace: ns.ID, Vnode: v}); s.Read == m.cfg.Self {
