@@ -49,6 +49,9 @@ func Overlay(images Images, rule partition.Rule, quorum int, pending [][]byte) (
 	if err != nil {
 		return nil, err
 	}
+	if err := r.applyDecisions(); err != nil {
+		return nil, err
+	}
 	if err := r.readStored(append(rows, leftOut...), true); err != nil {
 		return nil, err
 	}
