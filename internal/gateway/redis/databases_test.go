@@ -1,7 +1,9 @@
 package redis_test
 
 import (
+	"cmp"
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -12,10 +14,14 @@ import (
 	"github.com/kvasirdb/kvasir/internal/tools/dump"
 )
 
-// redisServer returns a cluster after kvctl namespace create none --redis --database-0.
+// redisServer returns a cluster after kvctl namespace create none --redis --database-0. With KVASIR_SHARDS, that namespace has so many shards.
 func redisServer(t *testing.T, nodes int) *cluster {
+	return redisServerWith(t, nodes, "shards:"+cmp.Or(os.Getenv("KVASIR_SHARDS"), "1"))
+}
+
+func redisServerWith(t *testing.T, nodes int, rule string) *cluster {
 	c := startCluster(t, nodes)
-	c.partitioned(t, "none")
+	c.partitionedAs(t, "none", rule)
 	c.setFeed(t, "none", time.Hour)
 	c.set(t, map[string]string{topology.KeyDatabase0: "none"})
 	for _, gateway := range c.gateways {

@@ -201,8 +201,7 @@ func (s *sentences) pipeline(p peer, onePartition bool) (steps []step) {
 const comparedVersion = "8.6.0"
 
 // datatypesCluster returns the connection for each seed.
-func datatypesCluster(t *testing.T) func(seed uint64) *talk {
-	c := redisServer(t, 3)
+func datatypesCluster(t *testing.T, c *cluster) func(seed uint64) *talk {
 	c.set(t, map[string]string{topology.KeyRedisVersion: comparedVersion})
 	together, apart := topology.Convert(c.gateways, func(gateway string) *talk { return dial(t, gateway) }), c.partitioned(t, "tag")
 	return func(seed uint64) *talk {
@@ -216,8 +215,19 @@ func datatypesCluster(t *testing.T) func(seed uint64) *talk {
 func TestRecordedRepliesOfDatatypes(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
-	talkOf := datatypesCluster(t)
-	for i, p := range []peer{redis8, redis8, valkey9, valkey9, redis8, redis8} {
+	replayDatatypes(t, redisServer(t, 3), redis8, redis8, valkey9, valkey9, redis8, redis8)
+}
+
+func TestRecordedRepliesOfDatatypesInShards(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	replayDatatypes(t, redisServerWith(t, 3, "shards:8"), redis8, redis8)
+}
+
+// replayDatatypes replays the conversations of the first seeds, which were recorded with some servers.
+func replayDatatypes(t *testing.T, ours *cluster, recordedWith ...peer) {
+	talkOf := datatypesCluster(t, ours)
+	for i, p := range recordedWith {
 		seed := uint64(1 + i)
 		c := datatypesConversation(t, p, seed)
 		c.load(t, fmt.Sprint("datatypes-", seed))
@@ -230,5 +240,5 @@ func TestRecordedRepliesOfDatatypes(t *testing.T) {
 func TestDatatypesBesideRedis(t *testing.T) {
 	seedsBesideRedis(t)
 	t.Parallel()
-	besidePeers(t, func(p peer, seed uint64) *conversation { return datatypesConversation(t, p, seed) }, datatypesCluster(t))
+	besidePeers(t, func(p peer, seed uint64) *conversation { return datatypesConversation(t, p, seed) }, datatypesCluster(t, redisServer(t, 3)))
 }

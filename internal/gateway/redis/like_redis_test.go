@@ -298,11 +298,11 @@ func TestRecordedReplies(t *testing.T) {
 func TestBesideRedis(t *testing.T) {
 	seedsBesideRedis(t)
 	c := startCluster(t, 3)
-	byRule := [][]*talk{c.partitioned(t, "key"), c.partitioned(t, "none")}
+	byRule := [][]*talk{c.partitioned(t, "key"), c.partitioned(t, "none"), c.partitioned(t, "shards:8")}
 	besidePeers(t, func(p peer, seed uint64) *conversation {
 		c := &conversation{peer: p}
 		c.begin(2 + seed%2)
 		c.pipelines = append(c.pipelines, stringsConversation(p, seed, 1000).pipelines...)
 		return c
-	}, func(seed uint64) *talk { return byRule[seed/2%2][seed%3] })
+	}, func(seed uint64) *talk { return byRule[seed/2%3][seed%3] })
 }

@@ -11,13 +11,19 @@ import (
 // partitioned creates a conditional namespace that is named after its rule, and returns a connection to it at each node.
 func (c *cluster) partitioned(t *testing.T, rule string) (all []*talk) {
 	t.Helper()
+	return c.partitionedAs(t, strings.ReplaceAll(rule, ":", ""), rule)
+}
+
+// partitionedAs is partitioned with a name.
+func (c *cluster) partitionedAs(t *testing.T, name, rule string) (all []*talk) {
+	t.Helper()
 	settings := &adminv1.NamespaceSettings{Conditional: new(true), Partition: &rule}
-	if _, err := c.control.CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{Name: rule, Settings: settings}); err != nil {
+	if _, err := c.control.CreateNamespace(t.Context(), &adminv1.CreateNamespaceRequest{Name: name, Settings: settings}); err != nil {
 		t.Fatal(err)
 	}
 	for i, gateway := range c.gateways {
 		all = append(all, dial(t, gateway))
-		all[i].becomes("+OK\r\n", "select", rule)
+		all[i].becomes("+OK\r\n", "select", name)
 		all[i].becomes("$-1\r\n", "get", "k")
 	}
 	return all
