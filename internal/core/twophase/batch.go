@@ -55,6 +55,8 @@ func (t *Transaction) runBatch(programs []*Program, endings []Ending) ([]Ending,
 		for i := 0; i < len(programs) && err == nil; i++ {
 			if endings[i].isOpen() {
 				tentative[i], err = b.run(programs[i])
+			} else if endings[i].Repeated {
+				b.addPresent(programs[i], &endings[i].Outcome)
 			}
 		}
 		t.reader.Confirm()
@@ -114,6 +116,18 @@ func (b *batch) run(p *Program) (Ending, error) {
 		b.note(p, note, version)
 	}
 	return Ending{Outcome: o, IsNoted: isNoted}, err
+}
+
+// addPresent completes the refusal of a Commit that a ledger has recalled, as a round does.
+func (b *batch) addPresent(p *Program, o *caspaxos.Outcome) {
+	parts := p.Request.Parts
+	if o.Verdict == caspaxos.Applied || o.Number >= int64(len(parts)) {
+		return
+	}
+	s := (&Rows{batch: b, program: p}).state(parts[o.Number].Key)
+	if s != nil && s.Current().IsLive(b.nowMillis) {
+		o.Present = s.Current()
+	}
 }
 
 // effectAt returns the effect of the program with a version on a partition.

@@ -81,7 +81,7 @@ func (c *call) runScript(s *script.Script) any {
 			return AppendReply(nil, refused, resp3), nil
 		}
 		for _, key := range cmd.Keys(args) {
-			mayBeUndeclared := c.Rule.Shards() > 0 || c.rows.Holds(c.stored(key))
+			mayBeUndeclared := c.rows.Holds(c.stored(key)) || c.Rule.Shards() > 0
 			if !mayBeUndeclared && !slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) }) {
 				return nil, refusal("the script uses the key %s, which is not among its KEYS: name it there; nothing was written", parse.Quote(string(key[:min(len(key), 128)])))
 			}
