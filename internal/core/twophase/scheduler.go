@@ -103,10 +103,15 @@ func (s *Scheduler) Claim(b *Batch, heads [][]byte) bool {
 	return true
 }
 
-// End frees the partitions of a batch that has decided. again are those of its programs that need another one, and go first.
-func (s *Scheduler) End(b *Batch, again []*Program) {
+// Retry lets programs that need another batch wait before the others.
+func (s *Scheduler) Retry(again []*Program) { s.waiting = slices.Insert(s.waiting, 0, again...) }
+
+// IsIdle reports whether no batch has a partition.
+func (s *Scheduler) IsIdle() bool { return len(s.owners) == 0 }
+
+// End frees the partitions of a batch that has decided.
+func (s *Scheduler) End(b *Batch) {
 	for _, head := range b.Heads {
 		delete(s.owners, string(head))
 	}
-	s.waiting = slices.Insert(s.waiting, 0, again...)
 }

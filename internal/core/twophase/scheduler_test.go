@@ -51,7 +51,7 @@ func TestAWaitingProgramIsNotOvertaken(t *testing.T) {
 	if got := lettersOf(s.Next()); got != "xy" {
 		t.Errorf("beside the first batch runs %q, want xy", got)
 	}
-	s.End(first, nil)
+	s.End(first)
 	if got := lettersOf(s.Next()); got != "bc cd" {
 		t.Errorf("after the first batch runs %q, want bc cd", got)
 	}
@@ -71,7 +71,7 @@ func TestNoPartitionIsInTwoBatchesAndEveryProgramRunsOnce(t *testing.T) {
 				runs[p], mayBegin = 0, s.Add(p)
 			} else {
 				i := random.IntN(len(running))
-				s.End(running[i], nil)
+				s.End(running[i])
 				running = slices.Delete(running, i, i+1)
 			}
 			for b := s.Next(); b != nil; b = s.Next() {

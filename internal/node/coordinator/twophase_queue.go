@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -158,24 +157,15 @@ func (c *Coordinator) startBatches(q *crossQueue) {
 		if tx.isLarge = b.Programs[0].IsLarge; tx.isLarge {
 			q.large++
 		}
-		tx.heads = withPrimaryFirst(b.Heads, c.cross.refusing[q.namespace])
+		tx.heads, tx.suspect = slices.Clone(b.Heads), c.cross.refusing[q.namespace]
 		c.cross.running[tx.id] = true
 		c.background.Add(1)
 		c.cfg.Pool.Go(tx.run)
 	}
 }
 
-// withPrimaryFirst returns the heads of a batch. A partition that may refuse the lock is its primary, so that no other waits meanwhile.
-func withPrimaryFirst(heads [][]byte, refusing []byte) [][]byte {
-	heads = slices.Clone(heads)
-	if i := slices.IndexFunc(heads, func(head []byte) bool { return bytes.Equal(head, refusing) }); i > 0 {
-		heads[0], heads[i] = heads[i], heads[0]
-	}
-	return heads
-}
-
-// endBatch answers the requests of a transaction that has decided, or lets them wait for another one.
-func (tx *crossTransaction) endBatch(endings []twophase.Ending) {
+// answer answers the requests of a transaction that has decided, or lets them wait for another one.
+func (tx *crossTransaction) answer(endings []twophase.Ending) {
 	c, q := tx.c, tx.queue
 	c.cross.mu.Lock()
 	var answers []crossAnswer
@@ -211,9 +201,17 @@ func (tx *crossTransaction) endBatch(endings []twophase.Ending) {
 	if c.cross.refusing[q.namespace] = tx.refusing; tx.refusing == nil {
 		delete(c.cross.refusing, q.namespace)
 	}
-	q.scheduler.End(tx.batch, again)
-	c.startBatches(q)
+	q.scheduler.Retry(again)
 	c.unlockAndAnswer(answers)
+}
+
+// makeWay lets the next batch have the partitions. That is later than the answers, so that it includes the next requests of their clients.
+func (tx *crossTransaction) makeWay() {
+	c := tx.c
+	c.cross.mu.Lock()
+	defer c.cross.mu.Unlock()
+	tx.queue.scheduler.End(tx.batch)
+	c.startBatches(tx.queue)
 }
 
 // awaitRowLock lets a program wait again after it has tried to end the lock that it has met at a row.
@@ -260,7 +258,7 @@ func (c *Coordinator) expireJobs(q *crossQueue) {
 		q.stop()
 		q.ctx, q.stop = context.WithCancel(context.Background())
 	}
-	if len(q.jobs) == 0 {
+	if len(q.jobs) == 0 && q.scheduler.IsIdle() {
 		q.stop()
 		delete(c.cross.byNamespace, q.namespace)
 	} else {

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -27,8 +28,9 @@ type crossTransaction struct {
 	batch *twophase.Batch
 	id    uint64
 	jobs  []*crossJob
-	// heads are those of the batch when it began, that of the primary first.
+	// heads are those of the batch when it began. suspect is that of a partition which has refused the last transaction, or nil.
 	heads   [][]byte
+	suspect []byte
 	isLarge bool
 	// ctx ends when the node stops during a large program.
 	ctx context.Context
@@ -36,6 +38,8 @@ type crossTransaction struct {
 	// receipt is that of the commit. refusing is the head of a partition that could not be locked, or nil.
 	receipt  *kvv1.Receipt
 	refusing []byte
+	// waitsForCopies is set if the answers follow the release of the locks. isFinishing is set once the next batch may have begun.
+	waitsForCopies, isFinishing bool
 }
 
 func (tx *crossTransaction) run() {
@@ -46,10 +50,15 @@ func (tx *crossTransaction) run() {
 		defer c.cross.mu.Unlock()
 		delete(c.cross.running, tx.id)
 	}()
+	defer func() {
+		if !tx.isFinishing {
+			tx.makeWay()
+		}
+	}()
 	t := c.cfg.Fence.Topology()
 	if tx.ns = t.NamespaceByID(tx.queue.namespace); tx.ns == nil {
 		gone := twophase.Ending{Err: kverror.AsError(topology.ErrNamespaceNotFound(tx.jobs[0].namespace))}
-		tx.endBatch(slices.Repeat([]twophase.Ending{gone}, len(tx.jobs)))
+		tx.answer(slices.Repeat([]twophase.Ending{gone}, len(tx.jobs)))
 		return
 	}
 	for _, job := range tx.jobs {
@@ -65,10 +74,11 @@ func (tx *crossTransaction) run() {
 			return c.newVersion(r, time.Time{})
 		},
 	})
-	endings := transaction.Decide(tx.heads, tx.batch.Programs)
+	endings := transaction.Decide(tx.withPrimaryFirst(), tx.batch.Programs)
 	c.rounds.crossBatches.Observe(float64(len(endings)))
-	if !tx.hasCopies(t) {
-		tx.endBatch(endings)
+	tx.waitsForCopies = tx.hasCopies(t)
+	if !tx.waitsForCopies {
+		tx.answer(endings)
 		_ = transaction.Release() // after a failure, the proposers end the locks
 		return
 	}
@@ -79,7 +89,21 @@ func (tx *crossTransaction) run() {
 			}
 		}
 	}
-	tx.endBatch(endings)
+	tx.answer(endings)
+}
+
+// withPrimaryFirst returns the heads of the batch. A partition that may refuse the lock is the primary, so that no other waits meanwhile.
+// Otherwise one of this node's is, since the primary has the most steps.
+func (tx *crossTransaction) withPrimaryFirst() [][]byte {
+	heads := tx.heads
+	i := slices.IndexFunc(heads, func(head []byte) bool { return bytes.Equal(head, tx.suspect) })
+	if i < 0 {
+		i = slices.IndexFunc(heads, func(head []byte) bool { return tx.c.Proposes(tx.ns, head) })
+	}
+	if i > 0 {
+		heads[0], heads[i] = heads[i], heads[0]
+	}
+	return heads
 }
 
 func (tx *crossTransaction) hasCopies(t *topology.Topology) bool {
@@ -127,6 +151,10 @@ func readKeys(rows *twophase.Rows, keys [][]byte) (_ caspaxos.Verdict, reply []b
 
 // steps is twophase.Steps, and notes what the answers need.
 func (tx *crossTransaction) steps(r *run, steps []caspaxos.Change) []twophase.Result {
+	if len(steps) == 1 && steps[0].Step == caspaxos.Unlock && !tx.waitsForCopies { // the next batch's lock can share that round
+		tx.isFinishing = true
+		tx.makeWay()
+	}
 	results, receipts := tx.c.takeSteps(r, tx.ns, steps)
 	for i, step := range steps {
 		if step.Step == caspaxos.Lock && results[i].Err != nil {
