@@ -19,7 +19,7 @@ func collectionType(sent string) string {
 
 // RedisCall is the argument of Client.Redis.
 type RedisCall struct {
-	// Commands may use Key, and the other keys of its partition.
+	// Commands may use Key, and the other keys of its partition. In a sharded namespace, they may use any keys.
 	Key      []byte
 	Commands [][]string
 	// Writes allows commands that can write. The call then needs the right to write, and is not repeated once it may have taken effect.

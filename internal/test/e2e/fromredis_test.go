@@ -3,6 +3,8 @@ package e2e
 import (
 	"os/exec"
 	"testing"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
 // withRedis has shell functions for servers at the ports A, B and S, and for a follower.
@@ -129,6 +131,37 @@ kill -9 $running; wait $running || cat run.log # it may not have seen the last m
 begin import redis://127.0.0.1:$B --follow -n r; in_step; end
 kvctl compare redis://127.0.0.1:$A -n r
 kvctl del n1 -n r; kvctl export redis://127.0.0.1:$A -n r --replace; kvctl compare redis://127.0.0.1:$A -n r`, "copied again", "safe to switch", "equal: 200 keys", "equal: 199 keys")
+}
+
+// Each batch of the follower is a transaction across shards, and the slots of a shard are not those of a primary. The follower is killed
+// under writes, and a node as well.
+func TestE2EARedisClusterMovesIntoShards(t *testing.T) {
+	slow.Long(t)
+	s := newRedisShell(t, "3")
+	s.want(0, withRedis+`
+kvctl namespace create s --redis --partition shards:8; address=redis://127.0.0.1:$A
+for port in $A $B $S; do server $port --cluster-enabled yes --cluster-port $((port-10)) --cluster-announce-ip 127.0.0.1 --repl-backlog-size 16mb; done
+redis-cli --cluster create 127.0.0.1:$A 127.0.0.1:$B 127.0.0.1:$S --cluster-yes >/dev/null
+for port in $A $B $S; do within says $port cluster_state:ok cluster info; done
+fill() { for i in $(seq 300); do printf '%s\n' "rpush {$i}list $1" "incr n$i" "setex session$i 9000 $1" "zincrby top 1 $i" "hset {$i}a $1 v" "rename {$i}a {$i}b"; done | redis-cli -c -p $A >/dev/null; }
+redis-cli -c -p $A eval "for i = 1, 20000 do redis.call('hset', KEYS[1], i, i) end" 1 {h}large; fill before
+redis-cli -c -p $A function load $'#!lua name=one\nredis.register_function("one", function() return 1 end)'
+kvctl import $address --dry-run -n s
+writer() { while [ ! -e stop ]; do fill during; done; }
+writer & writing=$!
+begin import $address --follow -n s; in_step
+redis-cli -c -p $A rename {h}large {h}renamed; redis-cli -p $B flushall; sleep 1
+kill -9 $running; wait $running || true
+begin import $address --follow -n s; in_step
+kvctl dev kill node2; sleep 1; kvctl dev start node2
+touch stop; wait $writing; fill after; within kvctl compare $address -n s; end
+refused grep 'copied again' run.log
+kvctl compare $address -n s
+
+kvctl export --format jsonl -n s > all.jsonl; kvctl namespace create t --redis --partition shards:3; kvctl import all.jsonl -n t; kvctl compare $address -n t
+kvctl del n1 -n s; kvctl put extra 1 -n s; refused kvctl compare $address -n s
+begin export $address --follow --replace -n s; in_step
+kvctl incr later -n s; end; kvctl compare $address -n s`, "safe to switch: namespace s", "equal: 1,202 keys", "2 different", "safe to switch: redis://", "equal: 1,203 keys")
 }
 
 // Redis writes each of its encodings, with and without compression and checksum.
