@@ -59,6 +59,7 @@ func TestScansOfShards(t *testing.T) {
 }
 
 func TestShardsAreEvicted(t *testing.T) {
+	slow.Long(t)
 	single(t, sim.Config{Nodes: 5, Vnodes: shardedRing}, func(t *testing.T, c *cluster) {
 		const oldBytes, newBytes, limit = 1000, 200, manyKeys * 1100
 		c.do(fmt.Sprint("namespace set default --redis --partition shards:4 --when-full evict --max-bytes ", limit))
@@ -75,8 +76,9 @@ func TestShardsAreEvicted(t *testing.T) {
 
 // Clients of all protocols write during the conversion. The hash with an expiring field has a timer, which has to follow it.
 func TestConversionsOfShards(t *testing.T) {
+	slow.Long(t)
 	slowScan := func(cfg *node.Config) { cfg.MoveBytesPerSecond = 64 << 10 }
-	for i, kinds := range [][2]kind{
+	for _, kinds := range [][2]kind{
 		{{true, "shards:4"}, {true, "shards:3"}},
 		{{true, "none"}, {true, "shards:4"}},
 		{{true, "shards:4"}, {true, "none"}},
@@ -86,9 +88,6 @@ func TestConversionsOfShards(t *testing.T) {
 	} {
 		from, to := kinds[0], kinds[1]
 		t.Run(fmt.Sprintf("%s to %s", from, to), func(t *testing.T) {
-			if i > 0 {
-				slow.Long(t)
-			}
 			single(t, sim.Config{Vnodes: shardedRing, Node: slowScan}, func(t *testing.T, c *cluster) {
 				c.do("namespace create n " + from.flags())
 				w := startWriters(c, "n", from.conditional, from.hasCollections())
