@@ -173,7 +173,11 @@ func (c *copier) follow(ctx context.Context) error {
 	if c.aheadMs = c.aheadBy(&first, time.Now()); len(c.at.GetToken()) == 0 {
 		c.advance(func(at *topologyv1.Checkpoint) {
 			at.Token, at.Watermark = first.Token, first.Timestamp
-			at.Cleared = first.Timestamp // the feed may repeat an earlier flush, which would delete what the scan has copied
+			// The feed may repeat an earlier flush for one shard, which would delete what the scan has copied of the others. The scan waits
+			// for the locks of that flush. In one partition it has none, and may still be decided after the scan.
+			if c.source.IsSharded() {
+				at.Cleared = first.Timestamp
+			}
 		})
 		if !mutant.On("copy-before-checkpoint") { // the next term copies (rule 14)
 			c.reached(0)
