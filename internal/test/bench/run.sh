@@ -7,7 +7,7 @@ export KVASIR_BIN="$BIN"
 
 list() {
 	cat <<'END'
-make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first thirteen.
+make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first fourteen.
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
@@ -28,6 +28,8 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
                PARTS=quorums,link,before BEFORE=other-bin ROUNDS=9 DURATION=20s
   nodes        throughput against the number of nodes, each with a tenth of a core; needs root
                NODES=3,4,5,7,10,12 PARTS=new,grown,separate,before BEFORE=other-bin DURATION=10s CLIENTS=one,many,redis,http
+  shards       one Redis namespace on more and more nodes, beside one partition and a Redis Cluster, and the CPU that shards cost; needs root
+               NODES=3,6,12 PARTS=cost,shards,one,redis DURATION=10s
   loads        an import beyond memory, the first gets after a load and a restart, and loads of twelve nodes; needs root
                PARTS=import,cold,twelve BEFORE=other-bin RECORDS=5000000 VALUES=1024 MEMORY=512 CACHED=1000000 LATER=2m
   queues       the jobs that six programs lose while servers fail, with Kvasir and with Sentinel, and their backlogs; root fetches them
@@ -87,6 +89,7 @@ slowdisk) internal/test/install.sh strace && peers DURATION slowdisk ;;
 backlog) internal/test/install.sh redis-server && servers='' peers "MEMBERS MEMORY PARTS" backlog ;;
 regions) servers='' peers "PARTS ROUNDS DURATION BEFORE" regions -picture $pictures/regions.png ;;
 nodes) servers='' peers "NODES PARTS CLIENTS BEFORE DURATION" nodes -picture $pictures/nodes.png ;;
+shards) internal/test/install.sh redis-server redis-tools && servers='' peers "NODES PARTS DURATION" shards -picture $pictures/shards.png ;;
 loads) servers='' peers "PARTS BEFORE RECORDS VALUES MEMORY CACHED LATER" loads ;;
 queues)
 	internal/test/install.sh redis-server python3-celery python3-rq python3-channels-redis ruby-sidekiq php-cli php-redis \

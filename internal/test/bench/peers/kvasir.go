@@ -269,6 +269,9 @@ func (k *kvasir) repair(ctx context.Context) error {
 // redisPort returns that of a node, counted from 0.
 func (k *kvasir) redisPort(node int) int { return k.port + 10*node + 4 }
 
+// clusterPort returns the port for Redis clients in cluster mode of a node, counted from 0.
+func (k *kvasir) clusterPort(node int) int { return k.port + 10*node + 7 }
+
 // createRedis creates a namespace for clients of Redis, and returns the node that runs its rounds, counted from 0. Clients in Sentinel mode
 // get that one.
 func (k *kvasir) createRedis(ctx context.Context) (node int, _ error) {

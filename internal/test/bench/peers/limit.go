@@ -69,8 +69,11 @@ func (l *resourceLimit) wrap(server string, command ...string) ([]string, error)
 }
 
 // confine puts a running process into a group of its own.
-func (l *resourceLimit) confine(pid int) error {
-	group, err := l.group(fmt.Sprint(pid))
+func (l *resourceLimit) confine(pid int) error { return l.confineWith(pid, pid) }
+
+// confineWith puts a running process into the group of another one.
+func (l *resourceLimit) confineWith(pid, other int) error {
+	group, err := l.group(fmt.Sprint(other))
 	if err != nil {
 		return err
 	}
