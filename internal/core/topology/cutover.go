@@ -213,7 +213,7 @@ func (ns *Namespace) Unfit(other *Namespace, key, value []byte) string {
 	case other.Partition.Reserves(key):
 		return "begins with eight bytes 0xFF, which a partition rule reserves: delete it, or use --partition key"
 	case compound && ns.HasHeads() && !other.HasHeads():
-		return "has a collection, which needs a partition rule other than key: use --partition tag"
+		return "has a collection, which needs a partition rule other than key: use --partition none or tag"
 	case compound && !ns.HasHeads() && other.HasHeads():
 		return "has a value that begins with the bytes that mark a collection: delete it, or use --partition key"
 	}

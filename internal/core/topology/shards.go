@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -37,6 +38,11 @@ func (ns *Namespace) IsSharded() bool { return ns.Partition.Shards() > 0 }
 
 // IsKeyspace reports whether the namespace is one partition with a head, or is sharded. Programs of Redis can then use all its keys at once.
 func (ns *Namespace) IsKeyspace() bool { return ns.Conditional && ns.Partition.IsKeyspace() }
+
+// HasShards reports whether a namespace is sharded.
+func (t *Topology) HasShards() bool {
+	return slices.ContainsFunc(t.Namespaces, func(ns Namespace) bool { return ns.IsSharded() })
+}
 
 // VnodesOf returns the vnodes that can have records of a namespace, in order.
 // REQUIRES: t.Formed().
@@ -82,47 +88,86 @@ func (t *Topology) CheckShardVnodes(ns *Namespace) error {
 }
 
 // WithShardsPlaced returns a new namespace with a vnode for each of its shards. Each vnode in turn is the one whose nodes have the fewest
-// shards of this namespace so far, and then the fewest of other namespaces.
+// shards of this namespace so far, and then the fewest of other namespaces. Each is then chosen again, until none has a better one.
 // REQUIRES: t.Formed(), or the namespace has no shards.
 func (t *Topology) WithShardsPlaced(ns Namespace) Namespace {
-	const ownWeight = 1 << 20
-	weights, isTaken := map[uint64]int{}, map[uint32]bool{}
-	nodesOf := func(v uint32, n int) []Slot { return t.Ring[v].Slots[:min(n, len(t.Ring[v].Slots))] }
-	for i := 0; i < len(t.Namespaces) && ns.IsSharded(); i++ {
+	ns.ShardVnodes = ""
+	if !ns.IsSharded() {
+		return ns
+	}
+	c := shardChoice{t: t, weights: map[uint64]int{}, isTaken: make([]bool, t.Vnodes), isChosen: make([]bool, t.Vnodes)}
+	for i := range t.Namespaces {
 		other := &t.Namespaces[i]
 		if !other.IsKeyspace() || other.ID == ns.Replaces {
 			continue
 		}
 		for _, v := range t.VnodesOf(other) {
-			isTaken[v] = true
-			for _, slot := range nodesOf(v, other.N) {
-				weights[slot.Node]++
-			}
+			c.isTaken[v] = true
+			c.weigh(v, other.N, 1)
 		}
 	}
 	var chosen []uint32
 	for range min(ns.Partition.Shards(), int(t.Vnodes)) {
-		best, bestCost := uint32(0), -1
-		for v := range t.Vnodes {
-			cost := 0
-			for _, slot := range nodesOf(v, ns.N) {
-				cost += 2 * weights[slot.Node]
-			}
-			if isTaken[v] { // the planner could not move the two apart
-				cost += ownWeight
-			}
-			if (bestCost < 0 || cost < bestCost) && !slices.Contains(chosen, v) {
-				best, bestCost = v, cost
-			}
-		}
-		chosen = append(chosen, best)
-		for _, slot := range nodesOf(best, ns.N) {
-			weights[slot.Node] += ownWeight
+		chosen = append(chosen, c.choose(uint32(slices.Index(c.isChosen, false)), ns.N))
+	}
+	for again := true; again; {
+		again = false
+		for i, v := range chosen {
+			c.isChosen[v] = false
+			c.weigh(v, ns.N, -ownWeight)
+			chosen[i] = c.choose(v, ns.N)
+			again = again || chosen[i] != v
 		}
 	}
 	slices.Sort(chosen)
 	ns.ShardVnodes = shardVnodesOf(chosen)
 	return ns
+}
+
+// ownWeight is how much more a shard of the new namespace counts than one of another.
+const ownWeight = 1 << 20
+
+// shardChoice chooses the vnodes of a new namespace.
+type shardChoice struct {
+	t *Topology
+	// weights has the shards of each node, once the moves under way are done.
+	weights map[uint64]int
+	// isTaken has the vnodes of other namespaces' shards, and isChosen those of the new namespace.
+	isTaken, isChosen []bool
+}
+
+func (c *shardChoice) slots(vnode uint32, n int) []Slot {
+	slots := c.t.Ring[vnode].Slots
+	return slots[:min(n, len(slots))]
+}
+
+func (c *shardChoice) weigh(vnode uint32, n, weight int) {
+	for _, s := range c.slots(vnode, n) {
+		c.weights[cmp.Or(s.Incoming, s.Node)] += weight
+	}
+}
+
+func (c *shardChoice) cost(vnode uint32, n int) (cost int) {
+	for _, s := range c.slots(vnode, n) {
+		cost += 2 * c.weights[cmp.Or(s.Incoming, s.Node)]
+	}
+	if c.isTaken[vnode] { // the planner could not move the two shards apart
+		cost += ownWeight
+	}
+	return cost
+}
+
+// choose gives a shard with n replicas the cheapest vnode that is free. That is the vnode best, unless another one is cheaper.
+func (c *shardChoice) choose(best uint32, n int) uint32 {
+	least := c.cost(best, n)
+	for v := range c.t.Vnodes {
+		if cost := c.cost(v, n); cost < least && !c.isChosen[v] {
+			best, least = v, cost
+		}
+	}
+	c.isChosen[best] = true
+	c.weigh(best, n, ownWeight)
+	return best
 }
 
 // ShardProposers returns Proposers for each shard of a namespace. The result is shared, and must not be changed.
