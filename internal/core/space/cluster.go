@@ -82,9 +82,18 @@ func (c *Cluster) OnDisk(recordBytes uint64) uint64 {
 }
 
 // Namespace returns the demand of a new namespace with n replicas of some bytes each. Without partition keys, all its records are
-// in one vnode, which may be on any node.
+// in one vnode, which may be on any node. Shards count as equally large, on the vnodes that they would get.
 func (c *Cluster) Namespace(n int, rule partition.Rule, bytes uint64) Demand {
 	demand := Demand{}
+	if shards := rule.Shards(); shards > 0 {
+		for _, vnode := range c.topology.WithShardsPlaced(topology.Namespace{N: n, Partition: rule}).ShardVnodes.All() {
+			slots := c.topology.Ring[vnode].Slots
+			for _, slot := range slots[:min(n, len(slots))] {
+				demand[slot.Node] += bytes / uint64(shards)
+			}
+		}
+		return demand
+	}
 	for incarnation, slots := range c.topology.SlotCounts(n) {
 		share := float64(slots) / float64(len(c.topology.Ring))
 		if rule == partition.None {

@@ -2,6 +2,7 @@ package space_test
 
 import (
 	"maps"
+	"slices"
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -33,7 +34,7 @@ func TestFits(t *testing.T) {
 
 // fourNodes returns four vnodes with three slots each. Node 1 is down, and node 4 has twice the data of the others.
 func fourNodes() *space.Cluster {
-	t := &topology.Topology{}
+	t := &topology.Topology{Vnodes: 4}
 	for i := range uint64(4) {
 		t.Nodes = append(t.Nodes, topology.Node{Incarnation: i + 1, Name: string(rune('a' + i))})
 		t.Ring = append(t.Ring, topology.Vnode{Slots: []topology.Slot{{Node: i + 1}, {Node: (i+1)%4 + 1}, {Node: (i+2)%4 + 1}}})
@@ -62,6 +63,10 @@ func TestSizes(t *testing.T) {
 	}
 	if got := c.Namespace(2, partition.None, 100); got[3] != 100 {
 		t.Errorf("a single partition needs %v", got)
+	}
+	rule, _ := partition.Sharded(3)
+	if got := slices.Sorted(maps.Values(c.Namespace(2, rule, 300))); !slices.Equal(got, []uint64{100, 100, 200, 200}) {
+		t.Errorf("three shards need %v", got)
 	}
 }
 
