@@ -125,12 +125,12 @@ func noteScaling(up bool) *topologyv1.Mutation {
 func shrink(s *clusterstate.State, d *capacity.Decision, v view) *topologyv1.Command {
 	t := s.Topology
 	stay := slices.DeleteFunc(placement.Members(t), func(n placement.Node) bool { return slices.Contains(d.Leave, n.ID) })
-	held, known := v.holdings(t)
+	sizes, known := v.sizes(t)
 	if !known {
 		d.Waits = append(d.Waits, "nodes are being asked what their vnodes hold")
 		return nil
 	}
-	next, err := placement.Place(t, placement.StrategyOf(&t.Settings), stay, held)
+	next, err := placement.Place(t, placement.StrategyOf(&t.Settings), stay, sizes)
 	if err != nil {
 		d.Waits = append(d.Waits, err.Error())
 		return nil

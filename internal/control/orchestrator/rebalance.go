@@ -24,7 +24,7 @@ const (
 	measureTimeout = 5 * time.Second
 )
 
-// measuring asks the nodes what they hold, on the leader, if slots are placed by bytes.
+// measuring asks the nodes what they hold, on the leader, if a plan needs that.
 type measuring struct {
 	o  *Orchestrator
 	mu struct {
@@ -97,14 +97,15 @@ func (o *Orchestrator) askUse(run context.Context, n *topology.Node) (*adminv1.G
 	return adminv1.NewStatusServiceClient(cc).GetNodeUse(ctx, &adminv1.GetNodeUseRequest{})
 }
 
-// holdings returns what the vnodes hold. It is nil if slots are placed by number. known is false if
-// slots are placed by bytes and these are not known.
-func (v view) holdings(t *topology.Topology) (_ placement.Holdings, known bool) {
-	if t.Settings.Placement != topology.PlaceWeighted {
-		return nil, true
+// sizes returns what the vnodes hold, if slots are placed by bytes or a namespace has shards. known is false if that is needed and has
+// not been measured.
+func (v view) sizes(t *topology.Topology) (_ placement.Sizes, known bool) {
+	weighs := t.Settings.Placement == topology.PlaceWeighted
+	if !weighs && !t.HasShards() {
+		return placement.Sizes{}, true
 	}
 	held := v.held()
-	return held, held != nil
+	return placement.Sizes{Held: held, Weighs: weighs}, held != nil
 }
 
 // rebalance returns the command that begins to spread slots more evenly, if that is worth the moves
@@ -138,10 +139,12 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 		return slots.MaxOverMean - 1, placement.CrowdedIn(t.Settings.Layout(), a, nodes, placement.Uses(t)...)
 	}
 	before, crowded := measure(current)
-	if before < r.Threshold && crowded == 0 {
+	shards := placement.ShardEvenness(t, current, nodes, held)
+	isUneven := func(e placement.Evenness) bool { return e.MaxOverMean-1 >= r.Threshold }
+	if before < r.Threshold && crowded == 0 && !slices.ContainsFunc(shards, isUneven) {
 		return nil
 	}
-	next, err := placement.Place(t, placement.StrategyOf(&settings), nodes, held)
+	next, err := placement.Place(t, placement.StrategyOf(&settings), nodes, placement.Sizes{Held: held, Weighs: true})
 	if err != nil {
 		return nil // there are enough nodes for the present slots
 	}
@@ -157,6 +160,13 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 	}
 	// A gain of less than half the threshold is not worth the moves, and might lead to another
 	// rebalance soon.
+	for i, then := range placement.ShardEvenness(t, next, nodes, held) {
+		if now := shards[i]; isUneven(now) && now.MaxOverMean-then.MaxOverMean >= r.Threshold/2 {
+			op.Title = "shards are spread better"
+			return startOperation(s, op, "rebalance", "", fmt.Sprintf("a node has %.0f%% more of a sharded namespace than the mean, and %.0f%% after %d moves: %s",
+				100*(now.MaxOverMean-1), 100*(then.MaxOverMean-1), len(moves), op.Title))
+		}
+	}
 	if len(moves) == 0 || before < r.Threshold || before-after < r.Threshold/2 {
 		return nil
 	}

@@ -49,7 +49,7 @@ func recoverNodes(s *clusterstate.State, v view) *topologyv1.Command {
 		}
 	}
 	// Vnodes lack a replica meanwhile, so no slot moves for the sake of copysets. The next node that joins completes the dead one's sets.
-	next, err := placement.Place(t, placement.StrategyEven, survivors(t, v), nil)
+	next, err := placement.Place(t, placement.StrategyEven, survivors(t, v), placement.Sizes{})
 	if err != nil {
 		return condition(s, clusterstate.ConditionRecovery, "recovery",
 			fmt.Sprintf("%s is dead, and there is no node to replace it: add one, which is used as soon as it registers, or start %s again", d.Name, d.Name), "")
@@ -197,7 +197,7 @@ func sharesZone(t *topology.Topology, d, spare *topology.Node, v view) bool {
 			continue
 		}
 		if slices.ContainsFunc(slots, func(n uint64) bool { return n != spare.Incarnation && zone[n] == spare.Where() }) {
-			_, err := placement.Place(t, placement.StrategyEven, survivors(t, v), nil)
+			_, err := placement.Place(t, placement.StrategyEven, survivors(t, v), placement.Sizes{})
 			return err == nil
 		}
 	}
@@ -274,11 +274,11 @@ func joinSpares(s *clusterstate.State, v view) *topologyv1.Command {
 	if len(joining) == 0 {
 		return noteJoinObstacle(s, "")
 	}
-	held, known := v.holdings(t)
+	sizes, known := v.sizes(t)
 	if !known && degraded(t, v) == "" {
 		return nil // nodes are being asked; where one cannot answer, the numbers of slots count
 	}
-	joining, moves, obstacle := planJoin(s, joining, held, v)
+	joining, moves, obstacle := planJoin(s, joining, sizes, v)
 	if len(moves) == 0 { // there are more nodes than slots, or the disks are too small
 		return noteJoinObstacle(s, obstacle)
 	}
@@ -296,14 +296,14 @@ func noteJoinObstacle(s *clusterstate.State, obstacle string) *topologyv1.Comman
 
 // planJoin returns the spares that have the disk space for their share, and the moves by which they join. If there are none, obstacle
 // may say why.
-func planJoin(s *clusterstate.State, spares []*topology.Node, held placement.Holdings, v view) (joining []*topology.Node, _ []clusterstate.Move, obstacle string) {
+func planJoin(s *clusterstate.State, spares []*topology.Node, sizes placement.Sizes, v view) (joining []*topology.Node, _ []clusterstate.Move, obstacle string) {
 	t := s.Topology
 	disks := v.disks(t)
 	for joining = spares; len(joining) > 0; {
 		nodes := append(placement.Members(t), topology.Convert(joining, placement.NodeOf)...)
 		var small *topology.Node
 		for _, strategy := range placement.JoinStrategies(placement.StrategyOf(&t.Settings)) {
-			next, err := placement.Place(t, strategy, nodes, held)
+			next, err := placement.Place(t, strategy, nodes, sizes)
 			if err != nil {
 				return nil, nil, obstacle // there were enough before
 			}

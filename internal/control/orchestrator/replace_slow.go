@@ -55,7 +55,7 @@ func replaceSlow(s *clusterstate.State, v view) *topologyv1.Command {
 		}
 	}
 	others := slices.DeleteFunc(survivors(t, v), func(o placement.Node) bool { return !v.well(o.ID) })
-	next, err := placement.Place(t, placement.StrategyEven, others, nil)
+	next, err := placement.Place(t, placement.StrategyEven, others, placement.Sizes{})
 	if err != nil || !keepsZones(t, next) || tooSmall(s, next, disks, v) != nil {
 		return nil
 	}

@@ -85,7 +85,7 @@ func lossWarning(s *clusterstate.State, v view) string {
 			continue
 		}
 		others := slices.DeleteFunc(survivors(t, v), func(o placement.Node) bool { return o.ID == n.Incarnation })
-		next, err := placement.Place(t, placement.StrategyEven, others, nil)
+		next, err := placement.Place(t, placement.StrategyEven, others, placement.Sizes{})
 		if err != nil {
 			continue
 		}

@@ -75,9 +75,40 @@ func copysetsOf(t *topology.Topology, nodes []Node, held Holdings) Copysets {
 	return Copysets{Layout: t.Settings.Layout(), Nodes: nodes, Uses: Uses(t), Weights: held}
 }
 
-// Place assigns all slots of a ring to some nodes by a strategy. StrategyWeighted and
-// StrategyCopysets balance bytes, or numbers of slots if held is nil.
-func Place(t *topology.Topology, strategy string, nodes []Node, held Holdings) (Assignment, error) {
+// Sizes is what a plan knows of the vnodes. With the zero value it counts slots and shards.
+type Sizes struct {
+	// Held may be nil. The sizes of shards count under every strategy.
+	Held Holdings
+	// Weighs is set if StrategyWeighted and StrategyCopysets are to balance the bytes of all vnodes, not numbers of slots.
+	Weighs bool
+}
+
+func (s Sizes) weights() Holdings {
+	if !s.Weighs {
+		return nil
+	}
+	return s.Held
+}
+
+// Place assigns all slots of a ring to some nodes by a strategy, and spreads the shards of each namespace evenly over these nodes.
+func Place(t *topology.Topology, strategy string, nodes []Node, sizes Sizes) (Assignment, error) {
+	next, err := placeSlots(t, strategy, nodes, sizes.weights())
+	if err != nil {
+		return nil, err
+	}
+	return spreadShards(t, strategy, nodes, next, sizes.Held)
+}
+
+// spreadShards completes the result of a strategy. That of StrategySplit stays uneven, because it is for disks that are too full for more.
+func spreadShards(t *topology.Topology, strategy string, nodes []Node, next Assignment, held Holdings) (Assignment, error) {
+	if strategy == StrategySplit {
+		return next, nil
+	}
+	plan := shardPlan{Copysets: copysetsOf(t, nodes, held), current: Of(t), next: next, namespaces: weighShards(t, held), keepsSets: strategy == StrategyCopysets}
+	return plan.spread(t)
+}
+
+func placeSlots(t *topology.Topology, strategy string, nodes []Node, held Holdings) (Assignment, error) {
 	if strategy == StrategyCopysets {
 		return copysetsOf(t, nodes, held).Place(Of(t))
 	}

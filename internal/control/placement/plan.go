@@ -136,14 +136,19 @@ func (c *Change) Plan(t *topology.Topology, held Holdings) (*Plan, error) {
 }
 
 func (c *Change) place(t *topology.Topology, members []Node, held Holdings) (Assignment, error) {
-	if c.Strategy == StrategyCopysets && !c.Weighs {
-		held = nil
-	}
-	held = held.Weights(t, c.Loads)
+	sizes := Sizes{Held: held.Weights(t, c.Loads), Weighs: c.Strategy != StrategyCopysets || c.Weighs}
 	if c.Strategy != StrategyCopysets || c.ChangesNodes() {
-		return Place(t, c.Strategy, members, held)
+		return Place(t, c.Strategy, members, sizes)
 	}
-	copysets, current := copysetsOf(t, members, held), Of(t)
+	next, err := c.reduceSets(copysetsOf(t, members, sizes.weights()), Of(t))
+	if err != nil {
+		return nil, err
+	}
+	return spreadShards(t, c.Strategy, members, next, sizes.Held)
+}
+
+// reduceSets is StrategyCopysets for a ring that keeps its nodes.
+func (c *Change) reduceSets(copysets Copysets, current Assignment) (Assignment, error) {
 	if !c.OnlyKeepsSets {
 		return copysets.Convert(current)
 	}
@@ -152,7 +157,7 @@ func (c *Change) place(t *topology.Topology, members []Node, held Holdings) (Ass
 		return nil, err
 	}
 	// The limit on moves gives way if the ring would lose what it has.
-	before, after := sharingOf(current, members, len(current[0])), sharingOf(next, members, len(next[0]))
+	before, after := sharingOf(current, copysets.Nodes, len(current[0])), sharingOf(next, copysets.Nodes, len(next[0]))
 	if !before.Scattered() && after.Sets > before.Sets {
 		return copysets.Convert(current)
 	}

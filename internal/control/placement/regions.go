@@ -76,6 +76,30 @@ func WidenRing(t *topology.Topology, current Assignment, nodes []Node, width int
 	if misplaced := t.Misplaced(t.Settings.Layout()); misplaced > 0 {
 		return nil, errors.New(topology.MisplacedText(misplaced))
 	}
+	wide, err := widenSlots(t, current, nodes, width)
+	if err != nil || !t.HasShards() || len(wide[0]) == len(current[0]) {
+		return wide, err
+	}
+	// A sharded namespace may grow into the new slots, so these are chosen as if all did.
+	plan := shardPlan{
+		Copysets: Copysets{Layout: t.Settings.Layout(), Nodes: nodes}, next: wide, namespaces: weighShards(t, nil),
+		first: len(current[0]), keepsSets: t.Settings.Copysets == topology.On,
+	}
+	for n := plan.first; n < width; n++ {
+		plan.Uses = append(plan.Uses, n)
+	}
+	for _, slots := range current {
+		plan.current = append(plan.current, append(slices.Clone(slots), make([]uint64, width-plan.first)...))
+	}
+	for _, shards := range plan.namespaces {
+		for i := range shards {
+			shards[i].n = width
+		}
+	}
+	return plan.spread(t)
+}
+
+func widenSlots(t *topology.Topology, current Assignment, nodes []Node, width int) (Assignment, error) {
 	if t.Settings.Copysets == topology.On {
 		return copysetsOf(t, nodes, nil).Widen(current, int(t.Vnodes), width)
 	}
