@@ -45,7 +45,8 @@ The output also has these warnings, which do not affect the exit code:
   - a cluster with TLS does not enforce permissions
   - a certificate or token expires soon
   - requests are slow or aborted
-  - a namespace is near its limits, or full`,
+  - a namespace is near its limits, or full
+  - a partition or a shard is near its size limit, or near what one CPU core can do`,
 		Example: `  kvctl health
   kvctl health && kvctl put greeting hello
   kvctl health -o json`,

@@ -124,13 +124,18 @@ func (d *namespacesData) addUsage(l *pageView, t *topology.Topology, seen []*top
 	d.Use, _ = view.BusiestNamespaces(t, u.requests, 10)
 	hot := topology.Convert(u.hotKeys, func(r *adminv1.GetHotKeysResponse) *adminv1.GetHotKeysResponse {
 		r = proto.CloneOf(r) // all viewers share it
-		for _, k := range slices.Concat(r.GetKeys(), r.GetPartitions()) {
+		for _, k := range r.GetKeys() {
 			if !l.mayRead(t, k.GetNamespaceId()) {
 				k.Key = nil
 			}
 		}
+		for _, p := range r.GetPartitions() {
+			if !l.maySeePartitions(t, p.GetNamespaceId()) {
+				p.Key = nil
+			}
+		}
 		for _, p := range r.GetLargest() {
-			if !l.mayRead(t, p.GetNamespaceId()) {
+			if !l.maySeePartitions(t, p.GetNamespaceId()) {
 				p.Key = nil
 			}
 		}
@@ -149,6 +154,12 @@ func (d *namespacesData) addUsage(l *pageView, t *topology.Topology, seen []*top
 func (l *pageView) mayRead(t *topology.Topology, namespace uint32) bool {
 	ns := t.NamespaceByID(namespace)
 	return ns != nil && l.viewer.May(ns.Name, topology.Read) == nil
+}
+
+// maySeePartitions is mayRead for partition keys. That of a shard is only its number.
+func (l *pageView) maySeePartitions(t *topology.Topology, namespace uint32) bool {
+	ns := t.NamespaceByID(namespace)
+	return (ns != nil && ns.IsSharded()) || l.mayRead(t, namespace)
 }
 
 // backupAges returns a function that says how old the last regular backup of a namespace is.

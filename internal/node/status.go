@@ -118,6 +118,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		Troubled: n.troubled(),
 	}
 	n.addSlowness(s)
+	n.addBusyShards(s)
 	for namespace, bytes := range n.partitions.Large() {
 		s.LargePartitions = append(s.LargePartitions, &adminv1.PartitionSize{NamespaceId: namespace, Bytes: bytes})
 	}

@@ -117,6 +117,30 @@ func (n *Node) troubled() []*adminv1.NamespaceUse {
 	return all[:min(len(all), maxTroubled)]
 }
 
+// maxBusyShards bounds the shards in a status.
+const maxBusyShards = 16
+
+// addBusyShards adds the figures from which the health of the cluster tells whether a shard is near the limit of one core.
+func (n *Node) addBusyShards(s *adminv1.NodeStatus) {
+	t := n.fence.Topology()
+	s.CpuCores = n.process.Cores()
+	_, s.KeysPerSecond, _ = n.coordinator.HotKeys(0)
+	for _, p := range n.coordinator.HotPartitions(maxBusyShards) {
+		if ns := t.NamespaceByID(p.Namespace); ns != nil && ns.IsKeyspace() {
+			vnode := t.VnodeOf(ns, partition.HeadKey(p.Key))
+			s.BusyShards = append(s.BusyShards, &adminv1.VnodeLoad{NamespaceId: ns.ID, Vnode: vnode, PerSecond: p.ReadsPerSecond + p.WritesPerSecond})
+		}
+	}
+}
+
+// shownPartition is shownKey for a partition key. That of a shard is only its number.
+func (n *Node) shownPartition(ctx context.Context, namespace uint32, key []byte) []byte {
+	if ns := n.fence.Topology().NamespaceByID(namespace); ns != nil && ns.IsSharded() {
+		return key
+	}
+	return n.shownKey(ctx, namespace, key)
+}
+
 // hotKeysDefault is how many keys are returned if the request has no limit, and hotKeysMax is the greatest
 // limit.
 const (
@@ -128,13 +152,15 @@ func (s statusService) GetHotKeys(ctx context.Context, r *adminv1.GetHotKeysRequ
 	limit := min(cmp.Or(int(r.GetLimit()), hotKeysDefault), hotKeysMax)
 	keys, perSecond, window := s.node.coordinator.HotKeys(limit)
 	resp := &adminv1.GetHotKeysResponse{PerSecond: perSecond, WindowMs: uint64(window.Milliseconds())}
-	convert := func(k coordinator.HotKey) *adminv1.HotKey {
-		return &adminv1.HotKey{NamespaceId: k.Namespace, Key: s.node.shownKey(ctx, k.Namespace, k.Key), KeyBytes: uint32(k.Bytes), ReadsPerSecond: k.ReadsPerSecond, WritesPerSecond: k.WritesPerSecond}
+	convert := func(keys []coordinator.HotKey, shown func(context.Context, uint32, []byte) []byte) []*adminv1.HotKey {
+		return topology.Convert(keys, func(k coordinator.HotKey) *adminv1.HotKey {
+			return &adminv1.HotKey{NamespaceId: k.Namespace, Key: shown(ctx, k.Namespace, k.Key), KeyBytes: uint32(k.Bytes), ReadsPerSecond: k.ReadsPerSecond, WritesPerSecond: k.WritesPerSecond}
+		})
 	}
-	resp.Keys, resp.Partitions = topology.Convert(keys, convert), topology.Convert(s.node.coordinator.HotPartitions(limit), convert)
+	resp.Keys, resp.Partitions = convert(keys, s.node.shownKey), convert(s.node.coordinator.HotPartitions(limit), s.node.shownPartition)
 	largest := s.node.partitions.Largest()
 	for _, p := range largest[:min(limit, len(largest))] {
-		resp.Largest = append(resp.Largest, &adminv1.PartitionSize{NamespaceId: p.Namespace, Key: s.node.shownKey(ctx, p.Namespace, []byte(p.Key)), Bytes: p.Bytes, Records: p.Records})
+		resp.Largest = append(resp.Largest, &adminv1.PartitionSize{NamespaceId: p.Namespace, Key: s.node.shownPartition(ctx, p.Namespace, []byte(p.Key)), Bytes: p.Bytes, Records: p.Records})
 	}
 	return resp, nil
 }

@@ -88,8 +88,8 @@ func (p *Sampler) readLimits() {
 	p.Limits.Store(&l)
 }
 
-// allowance returns the cores that count as full use.
-func (p *Sampler) allowance() float64 { return cmp.Or(p.cores, p.Limits.Load().Cores) }
+// Cores returns the cores that count as full use.
+func (p *Sampler) Cores() float64 { return cmp.Or(p.cores, p.Limits.Load().Cores) }
 
 func (p *Sampler) Run(ctx context.Context, every func()) {
 	tick := time.Tick(sampleInterval)
@@ -145,7 +145,7 @@ func (p *Sampler) share(first, last cpuSample) float64 {
 	if span <= 0 {
 		return 0
 	}
-	return (last.used - first.used).Seconds() / span.Seconds() / p.allowance()
+	return (last.used - first.used).Seconds() / span.Seconds() / p.Cores()
 }
 
 func cpuTime() time.Duration {

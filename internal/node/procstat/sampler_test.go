@@ -49,10 +49,10 @@ func TestProcess(t *testing.T) {
 	if memory() < 1<<20 {
 		t.Errorf("memory is %d bytes", memory())
 	}
-	if got := p.allowance(); got != 2 {
+	if got := p.Cores(); got != 2 {
 		t.Errorf("%v cores count as full use, want the 2 that are set", got)
 	}
-	if here, got := cgroup.Read().Cores, NewSampler(0).allowance(); got != here {
+	if here, got := cgroup.Read().Cores, NewSampler(0).Cores(); got != here {
 		t.Errorf("%v cores count as full use, want the %v that the process may use", got, here)
 	}
 }

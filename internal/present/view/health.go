@@ -48,6 +48,8 @@ type HealthDoc struct {
 	ExpiringProcesses []expiringProcessDoc `json:"expiring_processes,omitempty"`
 	// LargePartitions are those that near their limit, or have reached it. They do not change the status.
 	LargePartitions []largePartitionDoc `json:"large_partitions,omitempty"`
+	// BusyShards are near the limit of one core. They do not change the status.
+	BusyShards []busyShardDoc `json:"busy_shards,omitempty"`
 	// Troubles are those of namespaces with slow or aborted requests, or near their limits. Only one that is full changes the status.
 	Troubles []troubleDoc `json:"troubled_namespaces,omitempty"`
 	// RegionsCutOff are those in which all nodes are down. MisplacedSlots are not in their regions yet.
@@ -76,7 +78,7 @@ func (v *Cluster) Assess() HealthDoc {
 		Status: HealthOK, ControlPlaneAvailable: v.Controlled, ControlProblems: v.ControlProblems(),
 		NodesDown: []display.Object{}, ClocksOff: []display.Object{}, Limitations: []display.Object{}, Disconnected: []display.Object{},
 		Spares: v.spares(), PlainText: v.plainText(), ExpiringLogins: v.expiring(), ExpiringProcesses: v.expiringProcesses(), BackupProblems: []string{},
-		LargePartitions: v.largePartitions(), Troubles: v.troubles(), Links: v.links(), joins: v.Topology.Settings.JoinsAuto(),
+		LargePartitions: v.largePartitions(), BusyShards: v.busyShards(), Troubles: v.troubles(), Links: v.links(), joins: v.Topology.Settings.JoinsAuto(),
 	}
 	d.RegionsCutOff, d.MisplacedSlots = v.regionsCutOff(), v.Topology.Misplaced(v.Topology.Settings.Layout())
 	for _, region := range d.RegionsCutOff {
@@ -300,5 +302,5 @@ func (d *HealthDoc) Advice() []string {
 	}
 	out = append(out, topology.Convert(d.ExpiringProcesses, expiringProcessDoc.String)...)
 	return slices.Concat(out, topology.Convert(d.ExpiringLogins, expiringDoc.String), topology.Convert(d.LargePartitions, largePartitionDoc.String),
-		d.BackupProblems, d.ControlProblems)
+		topology.Convert(d.BusyShards, busyShardDoc.String), d.BackupProblems, d.ControlProblems)
 }

@@ -18,7 +18,7 @@ const hotKeyWidth = 40
 
 // HotKeys adds up what the nodes report about each key, and returns the keys with the most requests as a table, and as documents.
 func HotKeys(t *topology.Topology, reports []*adminv1.GetHotKeysResponse, limit int) (*display.Table, []display.Object) {
-	return hottest(t, "HOT KEY", reports, limit)
+	return hottest(t, "HOT KEY", reports, limit, func(uint32, []byte) *int { return nil })
 }
 
 func namespaceName(t *topology.Topology, id uint32) string {
@@ -42,7 +42,8 @@ func partialKeyText(key []byte, bytes uint32) string {
 	return keyText(key)
 }
 
-func hottest(t *topology.Topology, title string, reports []*adminv1.GetHotKeysResponse, limit int) (*display.Table, []display.Object) {
+// hottest is HotKeys for keys or partition keys. shardOf returns the shard that one of them stands for, or nil.
+func hottest(t *topology.Topology, title string, reports []*adminv1.GetHotKeysResponse, limit int, shardOf func(namespace uint32, key []byte) *int) (*display.Table, []display.Object) {
 	tab := display.NewTable(title, "NAMESPACE", ">READS/S", ">WRITES/S", ">SHARE")
 	type hotKey struct {
 		namespace uint32
@@ -67,8 +68,12 @@ func hottest(t *topology.Topology, title string, reports []*adminv1.GetHotKeysRe
 		if int(k.bytes) > len(key) {
 			text = partialKeyText(key, k.bytes)
 		}
+		doc := append(display.Object{"namespace", name}, jsondoc.Bytes("key", key)...)
+		if shard := shardOf(k.namespace, key); shard != nil {
+			text, doc = fmt.Sprint("shard ", *shard), append(doc, "shard", *shard)
+		}
 		tab.Add(text, name, display.RateText(r.reads), display.RateText(r.writes), fmt.Sprintf("%.1f%%", share*100))
-		return append(append(display.Object{"namespace", name}, jsondoc.Bytes("key", key)...), "key_bytes", k.bytes,
+		return append(doc, "key_bytes", k.bytes,
 			"reads_per_second", display.Number(r.reads), "writes_per_second", display.Number(r.writes), "share", display.Number(share)) // of all requests
 	})
 }

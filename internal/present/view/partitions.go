@@ -28,7 +28,15 @@ func BusiestPartitions(t *topology.Topology, reports []*adminv1.GetHotKeysRespon
 			listed += p.GetReadsPerSecond() + p.GetWritesPerSecond()
 		}
 		return &adminv1.GetHotKeysResponse{Keys: r.GetPartitions(), PerSecond: max(r.GetPerSecond(), listed)}
-	}), limit)
+	}), limit, func(namespace uint32, key []byte) *int { return shardOf(t, namespace, key) })
+}
+
+// shardOf returns the shard that has a partition key, or nil if the namespace has no shards.
+func shardOf(t *topology.Topology, namespace uint32, key []byte) *int {
+	if ns := t.NamespaceByID(namespace); ns != nil && ns.IsSharded() {
+		return new(ShardOfPartition(ns.Partition, key))
+	}
+	return nil
 }
 
 // largestOf returns each partition once, by its largest replica, the largest first.
@@ -54,8 +62,12 @@ func LargestPartitions(t *topology.Topology, reports []*adminv1.GetHotKeysRespon
 		if ns := t.NamespaceByID(p.GetNamespaceId()); len(p.GetKey()) == 0 && ns != nil && ns.Partition.String() != "none" {
 			text = hiddenKey
 		}
+		doc := append(display.Object{"namespace", name}, jsondoc.Bytes("key", p.GetKey())...)
+		if shard := shardOf(t, p.GetNamespaceId(), p.GetKey()); shard != nil {
+			text, doc = fmt.Sprint("shard ", *shard), append(doc, "shard", *shard)
+		}
 		tab.Add(text, name, display.CountText(p.GetRecords()), display.SizeText(p.GetBytes()), fmt.Sprintf("%.1f%%", share*100))
-		return append(append(display.Object{"namespace", name}, jsondoc.Bytes("key", p.GetKey())...), "records", p.GetRecords(), "size_bytes", p.GetBytes())
+		return append(doc, "records", p.GetRecords(), "size_bytes", p.GetBytes())
 	})
 }
 
@@ -64,6 +76,9 @@ type largePartitionDoc struct {
 	Namespace  string `json:"namespace"`
 	SizeBytes  uint64 `json:"size_bytes"`
 	LimitBytes uint64 `json:"limit_bytes"`
+	// Command gives the namespace more shards. It is empty if that is not possible.
+	Command   string `json:"command,omitempty"`
+	isSharded bool
 }
 
 func (v *Cluster) largePartitions() (out []largePartitionDoc) {
@@ -73,7 +88,7 @@ func (v *Cluster) largePartitions() (out []largePartitionDoc) {
 	}
 	for _, p := range largestOf(all) {
 		if ns := v.Topology.NamespaceByID(p.GetNamespaceId()); ns != nil {
-			out = append(out, largePartitionDoc{ns.Name, p.GetBytes(), uint64(v.Topology.Settings.MaxPartitionBytes)})
+			out = append(out, largePartitionDoc{ns.Name, p.GetBytes(), uint64(v.Topology.Settings.MaxPartitionBytes), ShardCommand(v.Topology, ns, 0), ns.IsSharded()})
 		}
 	}
 	return out
@@ -84,5 +99,12 @@ func (d largePartitionDoc) String() string {
 	if d.SizeBytes >= d.LimitBytes {
 		state = "refuses new records, because the limit is"
 	}
-	return fmt.Sprintf("a partition of namespace %s has %s, and %s %s: see kvctl namespace partitions", d.Namespace, display.SizeText(d.SizeBytes), state, display.SizeText(d.LimitBytes))
+	size, limit := display.SizeText(d.SizeBytes), display.SizeText(d.LimitBytes)
+	switch {
+	case d.Command == "":
+		return fmt.Sprintf("a partition of namespace %s has %s, and %s %s: see kvctl namespace partitions", d.Namespace, size, state, limit)
+	case d.isSharded:
+		return fmt.Sprintf("a shard of namespace %s has %s, and %s %s: add shards with %s", d.Namespace, size, state, limit, d.Command)
+	}
+	return fmt.Sprintf("namespace %s is one partition of %s, and %s %s: spread it with %s", d.Namespace, size, state, limit, d.Command)
 }

@@ -5054,8 +5054,15 @@ type NodeStatus struct {
 	// It stores no moved or copied data meanwhile.
 	DiskReserveBytes uint64 `protobuf:"varint,61,opt,name=disk_reserve_bytes,json=diskReserveBytes,proto3" json:"disk_reserve_bytes,omitempty"`
 	DiskLowForMs     uint64 `protobuf:"varint,62,opt,name=disk_low_for_ms,json=diskLowForMs,proto3" json:"disk_low_for_ms,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// How many cores a cpu_utilization of 1 stands for.
+	CpuCores float64 `protobuf:"fixed64,63,opt,name=cpu_cores,json=cpuCores,proto3" json:"cpu_cores,omitempty"`
+	// The keys a second in the requests that this node has coordinated in the last 10 to 20 seconds.
+	KeysPerSecond float64 `protobuf:"fixed64,64,opt,name=keys_per_second,json=keysPerSecond,proto3" json:"keys_per_second,omitempty"`
+	// The same for the busiest shards: at most 16. A conditional namespace with one partition counts as
+	// one shard.
+	BusyShards    []*VnodeLoad `protobuf:"bytes,65,rep,name=busy_shards,json=busyShards,proto3" json:"busy_shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -5401,6 +5408,27 @@ func (x *NodeStatus) GetDiskLowForMs() uint64 {
 		return x.DiskLowForMs
 	}
 	return 0
+}
+
+func (x *NodeStatus) GetCpuCores() float64 {
+	if x != nil {
+		return x.CpuCores
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetKeysPerSecond() float64 {
+	if x != nil {
+		return x.KeysPerSecond
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetBusyShards() []*VnodeLoad {
+	if x != nil {
+		return x.BusyShards
+	}
+	return nil
 }
 
 type ExpiringLogin struct {
@@ -8413,7 +8441,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06target\x18\x01 \x01(\x04R\x06target\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1b\n" +
-	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xb4\x10\n" +
+	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xb6\x11\n" +
 	"\n" +
 	"NodeStatus\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -8463,7 +8491,11 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\btroubled\x18; \x03(\v2\x1d.kvasir.admin.v1.NamespaceUseR\btroubled\x12\x1e\n" +
 	"\vslow_for_ms\x18< \x01(\x04R\tslowForMs\x12,\n" +
 	"\x12disk_reserve_bytes\x18= \x01(\x04R\x10diskReserveBytes\x12%\n" +
-	"\x0fdisk_low_for_ms\x18> \x01(\x04R\fdiskLowForMs\"\xa8\x01\n" +
+	"\x0fdisk_low_for_ms\x18> \x01(\x04R\fdiskLowForMs\x12\x1b\n" +
+	"\tcpu_cores\x18? \x01(\x01R\bcpuCores\x12&\n" +
+	"\x0fkeys_per_second\x18@ \x01(\x01R\rkeysPerSecond\x12;\n" +
+	"\vbusy_shards\x18A \x03(\v2\x1a.kvasir.admin.v1.VnodeLoadR\n" +
+	"busyShards\"\xa8\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSTATE_STARTING\x10\x01\x12\x11\n" +
@@ -9004,116 +9036,117 @@ var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	68,  // 69: kvasir.admin.v1.NodeStatus.large_partitions:type_name -> kvasir.admin.v1.PartitionSize
 	113, // 70: kvasir.admin.v1.NodeStatus.links:type_name -> kvasir.admin.v1.LinkStatus
 	141, // 71: kvasir.admin.v1.NodeStatus.troubled:type_name -> kvasir.admin.v1.NamespaceUse
-	1,   // 72: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
-	77,  // 73: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
-	79,  // 74: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	87,  // 75: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	142, // 76: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
-	77,  // 77: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
-	91,  // 78: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
-	87,  // 79: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	126, // 80: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
-	90,  // 81: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
-	92,  // 82: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
-	143, // 83: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
-	144, // 84: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
-	135, // 85: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
-	96,  // 86: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
-	2,   // 87: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
-	105, // 88: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
-	108, // 89: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
-	145, // 90: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
-	115, // 91: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
-	113, // 92: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
-	29,  // 93: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
-	32,  // 94: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
-	34,  // 95: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
-	36,  // 96: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	146, // 97: kvasir.admin.v1.ControlService.ConvertNamespace:input_type -> kvasir.admin.v1.ConvertNamespaceRequest
-	147, // 98: kvasir.admin.v1.ControlService.ChangeStandby:input_type -> kvasir.admin.v1.ChangeStandbyRequest
-	148, // 99: kvasir.admin.v1.ControlService.GetStandby:input_type -> kvasir.admin.v1.GetStandbyRequest
-	109, // 100: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
-	38,  // 101: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
-	54,  // 102: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
-	89,  // 103: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
-	56,  // 104: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
-	58,  // 105: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
-	60,  // 106: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
-	62,  // 107: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
-	40,  // 108: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
-	42,  // 109: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
-	44,  // 110: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
-	50,  // 111: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
-	52,  // 112: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
-	5,   // 113: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
-	7,   // 114: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
-	9,   // 115: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
-	11,  // 116: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
-	13,  // 117: kvasir.admin.v1.ControlService.AddOrchestrator:input_type -> kvasir.admin.v1.AddOrchestratorRequest
-	15,  // 118: kvasir.admin.v1.ControlService.RemoveOrchestrator:input_type -> kvasir.admin.v1.RemoveOrchestratorRequest
-	17,  // 119: kvasir.admin.v1.ControlService.RegisterOrchestrator:input_type -> kvasir.admin.v1.RegisterOrchestratorRequest
-	22,  // 120: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
-	24,  // 121: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
-	3,   // 122: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
-	74,  // 123: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
-	86,  // 124: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
-	70,  // 125: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
-	66,  // 126: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	111, // 127: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
-	94,  // 128: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
-	97,  // 129: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	101, // 130: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	103, // 131: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	106, // 132: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	99,  // 133: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
-	19,  // 134: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	30,  // 135: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	33,  // 136: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	35,  // 137: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	37,  // 138: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	149, // 139: kvasir.admin.v1.ControlService.ConvertNamespace:output_type -> kvasir.admin.v1.ConvertNamespaceResponse
-	150, // 140: kvasir.admin.v1.ControlService.ChangeStandby:output_type -> kvasir.admin.v1.ChangeStandbyResponse
-	151, // 141: kvasir.admin.v1.ControlService.GetStandby:output_type -> kvasir.admin.v1.GetStandbyResponse
-	110, // 142: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
-	39,  // 143: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	55,  // 144: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	93,  // 145: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	57,  // 146: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	59,  // 147: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	61,  // 148: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	63,  // 149: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	41,  // 150: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	43,  // 151: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	45,  // 152: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	51,  // 153: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	53,  // 154: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 155: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 156: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 157: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 158: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	14,  // 159: kvasir.admin.v1.ControlService.AddOrchestrator:output_type -> kvasir.admin.v1.AddOrchestratorResponse
-	16,  // 160: kvasir.admin.v1.ControlService.RemoveOrchestrator:output_type -> kvasir.admin.v1.RemoveOrchestratorResponse
-	18,  // 161: kvasir.admin.v1.ControlService.RegisterOrchestrator:output_type -> kvasir.admin.v1.RegisterOrchestratorResponse
-	23,  // 162: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	28,  // 163: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 164: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	85,  // 165: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	88,  // 166: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	71,  // 167: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	67,  // 168: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	112, // 169: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
-	95,  // 170: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	98,  // 171: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	102, // 172: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	104, // 173: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	107, // 174: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	100, // 175: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
-	20,  // 176: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	135, // [135:177] is the sub-list for method output_type
-	93,  // [93:135] is the sub-list for method input_type
-	93,  // [93:93] is the sub-list for extension type_name
-	93,  // [93:93] is the sub-list for extension extendee
-	0,   // [0:93] is the sub-list for field type_name
+	72,  // 72: kvasir.admin.v1.NodeStatus.busy_shards:type_name -> kvasir.admin.v1.VnodeLoad
+	1,   // 73: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
+	77,  // 74: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
+	79,  // 75: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	87,  // 76: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	142, // 77: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
+	77,  // 78: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
+	91,  // 79: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
+	87,  // 80: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	126, // 81: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
+	90,  // 82: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
+	92,  // 83: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
+	143, // 84: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
+	144, // 85: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
+	135, // 86: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
+	96,  // 87: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
+	2,   // 88: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
+	105, // 89: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
+	108, // 90: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
+	145, // 91: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
+	115, // 92: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	113, // 93: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
+	29,  // 94: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
+	32,  // 95: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
+	34,  // 96: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
+	36,  // 97: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
+	146, // 98: kvasir.admin.v1.ControlService.ConvertNamespace:input_type -> kvasir.admin.v1.ConvertNamespaceRequest
+	147, // 99: kvasir.admin.v1.ControlService.ChangeStandby:input_type -> kvasir.admin.v1.ChangeStandbyRequest
+	148, // 100: kvasir.admin.v1.ControlService.GetStandby:input_type -> kvasir.admin.v1.GetStandbyRequest
+	109, // 101: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
+	38,  // 102: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
+	54,  // 103: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
+	89,  // 104: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
+	56,  // 105: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
+	58,  // 106: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
+	60,  // 107: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
+	62,  // 108: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
+	40,  // 109: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
+	42,  // 110: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
+	44,  // 111: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
+	50,  // 112: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
+	52,  // 113: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
+	5,   // 114: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
+	7,   // 115: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
+	9,   // 116: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
+	11,  // 117: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
+	13,  // 118: kvasir.admin.v1.ControlService.AddOrchestrator:input_type -> kvasir.admin.v1.AddOrchestratorRequest
+	15,  // 119: kvasir.admin.v1.ControlService.RemoveOrchestrator:input_type -> kvasir.admin.v1.RemoveOrchestratorRequest
+	17,  // 120: kvasir.admin.v1.ControlService.RegisterOrchestrator:input_type -> kvasir.admin.v1.RegisterOrchestratorRequest
+	22,  // 121: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
+	24,  // 122: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
+	3,   // 123: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
+	74,  // 124: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
+	86,  // 125: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
+	70,  // 126: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
+	66,  // 127: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
+	111, // 128: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
+	94,  // 129: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
+	97,  // 130: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
+	101, // 131: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	103, // 132: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	106, // 133: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	99,  // 134: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
+	19,  // 135: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	30,  // 136: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	33,  // 137: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	35,  // 138: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	37,  // 139: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	149, // 140: kvasir.admin.v1.ControlService.ConvertNamespace:output_type -> kvasir.admin.v1.ConvertNamespaceResponse
+	150, // 141: kvasir.admin.v1.ControlService.ChangeStandby:output_type -> kvasir.admin.v1.ChangeStandbyResponse
+	151, // 142: kvasir.admin.v1.ControlService.GetStandby:output_type -> kvasir.admin.v1.GetStandbyResponse
+	110, // 143: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
+	39,  // 144: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	55,  // 145: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	93,  // 146: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	57,  // 147: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	59,  // 148: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	61,  // 149: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	63,  // 150: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	41,  // 151: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	43,  // 152: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	45,  // 153: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	51,  // 154: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	53,  // 155: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 156: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 157: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 158: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 159: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	14,  // 160: kvasir.admin.v1.ControlService.AddOrchestrator:output_type -> kvasir.admin.v1.AddOrchestratorResponse
+	16,  // 161: kvasir.admin.v1.ControlService.RemoveOrchestrator:output_type -> kvasir.admin.v1.RemoveOrchestratorResponse
+	18,  // 162: kvasir.admin.v1.ControlService.RegisterOrchestrator:output_type -> kvasir.admin.v1.RegisterOrchestratorResponse
+	23,  // 163: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	28,  // 164: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 165: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	85,  // 166: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	88,  // 167: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	71,  // 168: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	67,  // 169: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	112, // 170: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
+	95,  // 171: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	98,  // 172: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	102, // 173: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	104, // 174: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	107, // 175: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	100, // 176: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
+	20,  // 177: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	136, // [136:178] is the sub-list for method output_type
+	94,  // [94:136] is the sub-list for method input_type
+	94,  // [94:94] is the sub-list for extension type_name
+	94,  // [94:94] is the sub-list for extension extendee
+	0,   // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_admin_proto_init() }
