@@ -3,12 +3,14 @@ package ring
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/ring"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -79,7 +81,8 @@ func Describe(term *terminal.Terminal, cluster *connect.Connection) *cobra.Comma
 		Use:   "describe KEY",
 		Short: "Show which nodes hold a key",
 		Long: `Shows a key's token (its hash) and vnode (its range of the ring), and the nodes that hold its
-replicas, with their health. The key does not need to exist.`,
+replicas, with their health. The key does not need to exist. In a sharded namespace, the key's hash
+slot and shard take the place of the token.`,
 		Example: "  kvctl ring describe greeting\n  kvctl ring describe greeting -n orders -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, err := connect.Fetch(cmd.Context(), cluster)
@@ -104,19 +107,27 @@ func printPlace(term *terminal.Terminal, v *view.Cluster, ns *topology.Namespace
 	t := v.Topology
 	hashed, shared := ns.Partition.Of(key)
 	vnode, token := t.VnodeOf(ns, key), tokenText(ring.TokenOf(hashed))
-	doc := append(jsondoc.Bytes("key", key), "namespace", ns.Name, "token", token)
-	if shared {
-		doc = append(doc, jsondoc.Bytes("partition", hashed)...)
-		token += ", of its partition key " + display.Quoted(hashed)
+	doc := append(jsondoc.Bytes("key", key), "namespace", ns.Name)
+	var place []string
+	switch {
+	case ns.IsSharded(): // the vnode of a shard is chosen, and follows from no token
+		slot, shard := partition.SlotOf(key), ns.Partition.ShardOf(key)
+		first, last := ns.Partition.SlotsOf(shard)
+		proposer := t.NodeName(view.ProposerOf(t, ns, key))
+		doc = append(doc, "hash_slot", slot, "shard", shard, "proposer", proposer)
+		place = []string{"hash slot", fmt.Sprint(slot), "shard", fmt.Sprintf("%d of %d: hash slots %d to %d, proposer %s", shard, ns.Partition.Shards(), first, last, proposer)}
+	case shared:
+		doc = append(append(doc, "token", token), jsondoc.Bytes("partition", hashed)...)
+		place = []string{"token", token + ", of its partition key " + display.Quoted(hashed)}
+	default:
+		doc, place = append(doc, "token", token), []string{"token", token}
 	}
 	return term.Print(append(doc, vnodeDoc(t, vnode, ns.N)...), func(w io.Writer) {
 		first, last := ring.Range(vnode, t.Vnodes)
-		display.Fields(w,
-			"key", fmt.Sprintf("%s in namespace %s", display.Quoted(key), ns.Name),
-			"token", token,
+		display.Fields(w, slices.Concat([]string{"key", fmt.Sprintf("%s in namespace %s", display.Quoted(key), ns.Name)}, place, []string{
 			"vnode", fmt.Sprintf("%d of %d: tokens %s to %s", vnode, t.Vnodes, tokenText(first), tokenText(last)),
 			"replicas", fmt.Sprintf("N=%d; W=%s must have a write, R=%s must answer a read", ns.N, display.QuorumText(ns.W, ns.N), display.QuorumText(ns.R, ns.N)),
-		)
+		})...)
 		tab := display.NewTable(">SLOT", "NODE", "ZONE", "ADDRESS", "HEALTH", "PHASE")
 		add := func(slot string, incarnation uint64, phase string) {
 			for _, n := range v.Pick(func(n *view.Node) bool { return n.Incarnation == incarnation }) {

@@ -145,7 +145,7 @@ type planDoc struct {
 	verbose bool
 	// weighs is set if the plan balances bytes.
 	weighs bool
-	// unspread are the namespaces that gain nothing from the nodes that the plan adds.
+	// unspread has lines about the namespaces that gain too little from the nodes that the plan adds.
 	unspread []string
 	Format   int                     `json:"format"`
 	Cluster  string                  `json:"cluster_id"`
@@ -323,7 +323,7 @@ func planRing(t *topology.Topology, r planRequest, holds ringUse) (*planDoc, err
 	d.Kind, d.Title, d.Strategy, d.Mended = r.kind, r.title(), c.Strategy, better
 	d.weighs = c.Weighs || c.Strategy == placement.StrategyWeighted
 	if r.add != "" {
-		d.unspread = singlePartitions(t)
+		d.unspread = unspread(t, p)
 	}
 	if r.leave {
 		for _, inc := range c.Remove {

@@ -2,11 +2,15 @@ package ring_test
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/cli"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
+	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
 )
 
@@ -35,7 +39,7 @@ func TestRingPlanNamesSinglePartitions(t *testing.T) {
 	clitest.Simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, f *clitest.Cluster) {
 		f.Run("namespace", "create", "tagged", "--redis", "--partition", "tag").Want(t, 0)
 		f.Run("namespace", "create", "jobs", "--redis").Want(t, 0)
-		f.Run("ring", "plan", "--add", "1").Want(t, 0, "namespace jobs is one partition", "kvctl namespace set jobs --partition tag")
+		f.Run("ring", "plan", "--add", "1").Want(t, 0, "namespace jobs is one partition", "kvctl namespace set jobs --shards\n")
 		f.Run("namespace", "create", "locks", "--redis").Want(t, 0)
 		f.Run("ring", "plan", "--add", "1").Want(t, 0, "2 namespaces, such as jobs, are one partition each")
 	})
@@ -102,4 +106,64 @@ func testRingCopysets(t *testing.T, f *clitest.Cluster) {
 	f.Run("ring", "apply", "--strategy", "copysets", "--yes", "--wait").Want(t, 0, "convert the ring to copysets")
 	f.Run("ring", "distribution").Want(t, 0, few)
 	f.Run("ring", "plan", "--strategy", "copysets").Want(t, 0, "nothing would move")
+}
+
+func TestRingPlanNamesTooFewShards(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, f *clitest.Cluster) {
+		f.Run("namespace", "create", "enough", "--shards", "8").Want(t, 0)
+		f.Run("namespace", "create", "jobs", "--shards", "2").Want(t, 0)
+		out := f.Run("ring", "plan", "--add", "5").Want(t, 0,
+			"namespace jobs has 2 shards, so only 2 of the 8 nodes would run its writes", "would get none of its data", "kvctl namespace set jobs --shards 8\n").Stdout
+		if strings.Contains(out, "enough") {
+			t.Errorf("a namespace with a shard for each node is named:\n%s", out)
+		}
+	})
+}
+
+// awaitSixShards returns when each of six nodes has three replicas of the shards of namespace jobs, and proposes one.
+func awaitSixShards(t *testing.T, f *clitest.Cluster) {
+	t.Helper()
+	for range 300 {
+		top, proposers, replicas := f.Topology(), map[uint64]bool{}, map[uint64]int{}
+		for _, slots := range top.ShardProposers(top.Namespace("jobs")) {
+			proposers[slots[0].Read] = true
+			for _, s := range slots {
+				replicas[s.Read]++
+			}
+		}
+		if len(proposers) == 6 && slices.Max(slices.Collect(maps.Values(replicas))) == 3 {
+			return
+		}
+		time.Sleep(time.Second)
+	}
+	t.Fatalf("the shards are not even:\n%s", f.Run("namespace", "show", "jobs").Stdout)
+}
+
+// withSixShards runs a test with three nodes, three spares, and an empty namespace jobs of six shards.
+func withSixShards(t *testing.T, test func(t *testing.T, f *clitest.Cluster)) {
+	clitest.Simulate(t, sim.Config{Nodes: 3}, func(t *testing.T, f *clitest.Cluster) {
+		f.Run("namespace", "create", "jobs", "--shards", "6").Want(t, 0)
+		for i := range 3 {
+			f.Spare(fmt.Sprint("node", i+4), fmt.Sprint("z", i+1))
+		}
+		test(t, f)
+	})
+}
+
+func TestJoiningNodesGetShards(t *testing.T) {
+	withSixShards(t, func(t *testing.T, f *clitest.Cluster) {
+		f.Run("config", "set", "join", "auto").Want(t, 0)
+		awaitSixShards(t, f)
+	})
+}
+
+// A split leaves all nodes the same number of slots, and the new ones without a shard.
+func TestRebalancingSpreadsShards(t *testing.T) {
+	slow.Test(t)
+	withSixShards(t, func(t *testing.T, f *clitest.Cluster) {
+		f.Run("ring", "apply", "--add", "3", "--strategy", "split", "--yes", "--wait").Want(t, 0)
+		f.Run("config", "set", "rebalance.policy", "auto").Want(t, 0)
+		awaitSixShards(t, f)
+		f.Run("events").Want(t, 0, "shards are spread better")
+	})
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
-	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 )
@@ -72,7 +71,7 @@ func (d *planDoc) write(w io.Writer) {
 		fmt.Fprintf(w, "%s, #%d, then leaves the cluster\n", n.Node, n.Incarnation)
 	}
 	d.writeViolations(w)
-	d.writeUnspread(w)
+	display.Lines(w, d.unspread)
 	if len(d.Forced) > 0 {
 		fmt.Fprintf(w, "the nodes of %s cannot have the same share as the others, "+
 			"because each vnode has its replicas in as many zones as possible\n", zonesText(d.Forced))
@@ -115,29 +114,6 @@ func (d *planDoc) writeViolations(w io.Writer) {
 	}
 	for _, v := range d.Mended {
 		fmt.Fprintln(w, "better than now:", v)
-	}
-}
-
-// singlePartitions returns the namespaces that have all their keys in one partition, and therefore in one vnode.
-func singlePartitions(t *topology.Topology) (names []string) {
-	for _, ns := range t.Namespaces {
-		if ns.Partition == partition.None {
-			names = append(names, ns.Name)
-		}
-	}
-	return names
-}
-
-// writeUnspread says why a new node may get its share of the slots, and no records.
-func (d *planDoc) writeUnspread(w io.Writer) {
-	switch len(d.unspread) {
-	case 0:
-	case 1:
-		fmt.Fprintf(w, "namespace %s is one partition, so its data and load do not spread over more nodes\n", d.unspread[0])
-		fmt.Fprintf(w, "to spread it, see kvctl namespace set %s --partition tag --dry-run\n", d.unspread[0])
-	default:
-		fmt.Fprintf(w, "%d namespaces, such as %s, are one partition each, so their data and load do not spread over more nodes\n", len(d.unspread), d.unspread[0])
-		fmt.Fprintln(w, "to spread one of them, see kvctl namespace set NAME --partition tag --dry-run")
 	}
 }
 

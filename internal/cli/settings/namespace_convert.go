@@ -26,6 +26,7 @@ type conversion struct {
 	cluster *connect.Connection
 	request adminv1.ConvertNamespaceRequest
 	redis   bool
+	shards  shardsFlag
 	force   bool
 	observe time.Duration
 	// old is the namespace in t, and wanted is what it becomes.
@@ -38,6 +39,7 @@ func (c *conversion) addFlags(cmd *cobra.Command) {
 	l.BoolVar(&c.redis, "redis", false, "convert the namespace to the kind redis; an existing partition rule stays")
 	l.BoolVar(&c.request.Conditional, "conditional", false, "convert the namespace so that writes can have conditions")
 	l.StringVar(&c.request.Partition, "partition", "", "convert the namespace to another partition `RULE`: key, prefix:SEPARATOR:COUNT, tag or none")
+	c.shards.addTo(cmd, "convert the namespace to this many shards, 1 to 256; 1 is one partition")
 	l.BoolVar(&c.request.DryRun, "dry-run", false, "show what a conversion would change, and change nothing")
 	l.Var(terminal.DurationFlag(&c.observe, 10*time.Second, time.Second), "observe", "how long to observe the requests before a conversion that could break some")
 	l.BoolVar(&c.force, "force", false, "convert the namespace even if requests that are in use would fail")
@@ -47,14 +49,16 @@ func (c *conversion) addFlags(cmd *cobra.Command) {
 func (c *conversion) parse(cmd *cobra.Command, name string, others *adminv1.UpdateNamespaceRequest) (bool, error) {
 	r, set := &c.request, others.GetSettings()
 	r.Name = name
-	switch converts := c.redis || r.Conditional || r.Partition != ""; {
+	switch converts := c.redis || r.Conditional || r.Partition != "" || c.shards.given; {
+	case cmd.Flags().Changed("conditional") && !r.Conditional && c.shards.given:
+		return false, errPlainShards
 	case cmd.Flags().Changed("conditional") && !r.Conditional:
 		set.Conditional = new(false) // the cluster says why that cannot be
 		return false, nil
 	case r.DryRun && (!converts || proto.Size(set) > 0):
-		return false, terminal.Usagef("--dry-run is only for --redis, --conditional and --partition: leave the other settings out")
+		return false, terminal.Usagef("--dry-run is only for --redis, --conditional, --shards and --partition: leave the other settings out")
 	case c.force && !converts:
-		return false, terminal.Usagef("--force is only for --redis, --conditional and --partition")
+		return false, terminal.Usagef("--force is only for --redis, --conditional, --shards and --partition")
 	case c.redis && r.Partition == "key":
 		return false, errRedisByKey
 	case converts:
@@ -158,6 +162,14 @@ func (c *conversion) ask(ctx context.Context) (err error) {
 	}
 	if c.old, err = connect.NamespaceOf(c.t, r.Name); err != nil {
 		return err
+	}
+	if c.shards.given {
+		rule, err := c.shards.ruleFor(ctx, c.term, c.cluster, c.t, c.old)
+		if err != nil {
+			return err
+		}
+		r.Partition = rule.String()
+		c.redis = c.redis || !c.old.HasHeads() // a namespace of that kind keeps its feed as it is
 	}
 	if r.Conditional, r.Feed, r.DryRun = r.Conditional || c.redis, c.redis, true; c.redis && r.Partition == "" && !c.old.Partition.Groups() {
 		r.Partition = "none"

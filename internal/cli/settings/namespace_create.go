@@ -22,6 +22,7 @@ const redisValueBytes = "16MiB"
 func NamespaceCreate(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	var set topology.NamespaceSettings
 	var database0, redis bool
+	var shards shardsFlag
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a namespace",
@@ -33,9 +34,11 @@ with chance 0; hints on; no TTL; reporting off; audit off; feed off.
 
 redis (--redis) supports everything: counters, locks, transactions, watches, and the hashes, sets,
 lists, sorted sets and streams of Redis. It is short for --conditional --partition none --feed 10m,
-so all keys are in one partition, which does not spread over more nodes. If your application uses
-{tags} in its keys, add --partition tag, which spreads the tags over the cluster. For a cache, add
+so all keys are in one partition, which does not spread over more nodes. For a cache, add
 --max-bytes SIZE --when-full evict; the change feed then stores no values.
+
+--shards N is --redis with the keys spread over N shards, so that the namespace grows with the
+cluster. Every command works as in one partition, on any keys. Without a number, Kvasir chooses one.
 
 conditional (--conditional) lets a write depend on the stored value, and has linearizable reads.
 Each write is a round of consensus among the key's replicas, so W and R are always quorum. A round
@@ -62,11 +65,27 @@ new namespace playground replaces the empty playground of kvctl dev.`,
 		Example: `  kvctl namespace create orders
   kvctl namespace create events --n 5 --w 40% --r one --read-repair async --ttl 7d
   kvctl namespace create accounts --redis
+  kvctl namespace create jobs --shards 12
   kvctl namespace create carts --redis --partition prefix:/:2
   kvctl namespace create shop --feed 24h
   kvctl namespace create redis --redis --database-0`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			args = shards.without(args)
 			settings := set.Proto()
+			if shards.given {
+				if set.Conditional != nil && !*set.Conditional {
+					return errPlainShards
+				}
+				t, err := cluster.FormedTopology(cmd.Context())
+				if err != nil {
+					return err
+				}
+				rule, err := shards.ruleFor(cmd.Context(), term, cluster, t, nil)
+				if err != nil {
+					return err
+				}
+				redis, settings.Partition = true, new(rule.String())
+			}
 			if redis {
 				settings.Partition = cmp.Or(settings.Partition, new("none"))
 				if settings.GetPartition() == "key" {
@@ -111,6 +130,7 @@ new namespace playground replaces the empty playground of kvctl dev.`,
 	addSettingFlags(cmd, &set, topology.ChangedAfterCreation)
 	showDefaults(cmd)
 	cmd.Flags().BoolVar(&redis, "redis", false, "create a namespace of the kind redis, with collections, transactions and scripts")
+	shards.addTo(cmd, "spread the keys over this many shards, 1 to 256; includes --redis")
 	cmd.Flags().BoolVar(&database0, "database-0", false, "make the namespace database 0 for Redis clients; includes --conditional")
 	return cmd
 }

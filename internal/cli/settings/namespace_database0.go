@@ -30,7 +30,7 @@ func createOverDatabase0(ctx context.Context, term *terminal.Terminal, cluster *
 			return err
 		})
 	case rule != t.Namespace(name).Partition:
-		err = terminal.Reworded(refusal, "namespace %s exists already as database 0, and has records: convert it with kvctl namespace set %[1]s --partition %s", name, rule)
+		err = terminal.Reworded(refusal, "namespace %s exists already as database 0, and has records: convert it with kvctl namespace set %[1]s %s", name, flagsOf(rule))
 	default:
 		term.Sayf("namespace %s is database 0 already, and keeps its records", name)
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/space"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
+	"github.com/kvasirdb/kvasir/internal/present/view"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
@@ -88,7 +89,7 @@ func (f *forecast) check(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := f.refusal(); err != nil || f.force {
+	if err := f.refusal(); err != nil || f.force || !f.mayBreak() {
 		return err
 	}
 	if err := f.observeLoad(ctx); err != nil {
@@ -113,10 +114,13 @@ func (f *forecast) changes() (out []string) {
 	if f.wanted.Conditional && !f.old.Conditional && (f.old.W != quorum.Majority || f.old.R != quorum.Majority) {
 		out = append(out, fmt.Sprintf("W and R go from %s and %s to quorum, as in every conditional namespace", f.old.W, f.old.R))
 	}
-	if f.old.HasHeads() && f.wanted.Partition != partition.None {
+	if f.old.IsOnePartition() && f.wanted.IsSharded() {
+		out = append(out, "commands and scripts that use keys of several shards continue to work, but take more CPU and time")
+	}
+	if f.old.HasHeads() && !f.wanted.Partition.IsKeyspace() {
 		out = append(out, "commands and scripts that use keys of several partitions become slower, and some fail")
 	}
-	if f.old.Partition.Groups() && f.wanted.Partition != partition.None {
+	if f.old.Partition.Groups() && !f.wanted.Partition.IsKeyspace() {
 		out = append(out, "a scan in reverse must then stay within one partition of the new rule")
 	}
 	return out
@@ -161,10 +165,29 @@ func (f *forecast) scan(ctx context.Context) error {
 		f.obstacles = append(f.obstacles, display.Plural(unfit-1, "further key")+" would be refused")
 	}
 	if largest := f.largest(); len(largest) > 0 && f.partitions[largest[0]] > uint64(f.t.Settings.MaxPartitionBytes) {
-		f.obstacles = append(f.obstacles, fmt.Sprintf("a partition would have %s, and max_partition_bytes is %s: choose a finer rule, as with --partition tag",
-			display.SizeText(f.partitions[largest[0]]), display.SizeText(uint64(f.t.Settings.MaxPartitionBytes))))
+		f.obstacles = append(f.obstacles, f.tooLarge(f.partitions[largest[0]]))
 	}
 	return nil
+}
+
+// tooLarge returns the obstacle of a partition that would exceed its limit.
+func (f *forecast) tooLarge(sizeBytes uint64) string {
+	size, limit := display.SizeText(sizeBytes), display.SizeText(uint64(f.t.Settings.MaxPartitionBytes))
+	switch {
+	case f.wanted.IsSharded():
+		return fmt.Sprintf("a shard would have %s, and max_partition_bytes is %s: choose more shards, or give --shards no number", size, limit)
+	case f.wanted.Conditional:
+		return fmt.Sprintf("a partition would have %s, and max_partition_bytes is %s: spread the keys with --shards", size, limit)
+	}
+	return fmt.Sprintf("a partition would have %s, and max_partition_bytes is %s: choose a finer rule, as with --partition tag", size, limit)
+}
+
+// partitionText names a partition of the wanted rule.
+func (f *forecast) partitionText(key string) string {
+	if f.wanted.IsSharded() {
+		return fmt.Sprint("shard ", view.ShardOfPartition(f.wanted.Partition, []byte(key)))
+	}
+	return cmp.Or(strings.TrimPrefix(parse.Quote(key), `""`), "(all keys)")
 }
 
 func (f *forecast) count(p string, size uint64) {
@@ -205,7 +228,7 @@ func (f *forecast) print(ctx context.Context) error {
 		"namespace", f.old.Name, "from", f.old.KindText(), "to", f.wanted.KindText(), "keys", f.records, "bytes", f.bytes, "room_per_node_bytes", f.room(),
 		"least_free_bytes,omitempty", f.free, "idle_ms", idle.Milliseconds(), "busy_ms", busy.Milliseconds(), "changes", f.changes(), "obstacles", f.obstacles,
 		"largest_partitions", topology.Convert(f.largest(), func(p string) display.Object {
-			partitions.Add(cmp.Or(strings.TrimPrefix(parse.Quote(p), `""`), "(all keys)"), display.SizeText(f.partitions[p]))
+			partitions.Add(f.partitionText(p), display.SizeText(f.partitions[p]))
 			return display.Object{"partition", p, "bytes", f.partitions[p], "uncertain_bytes,omitempty", f.slack}
 		}),
 		"working_partition,omitempty", f.workingRule(), "observed_commands", f.load.commands, "crossings", topology.Convert(f.load.crossings, func(c *adminv1.SampleCrossingsResponse_Crossing) display.Object {
@@ -230,7 +253,7 @@ func (f *forecast) print(ctx context.Context) error {
 		for _, change := range f.changes() {
 			fields = append(fields, "changes", change)
 		}
-		if f.mayBreak() {
+		if f.mayCross() {
 			fields = append(fields, "observed", fmt.Sprintf("%s in %s; what runs less often is not shown", display.Plural(f.load.commands, "command"), display.DurationText(f.observe)))
 		}
 		display.Fields(w, fields...)

@@ -12,7 +12,6 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
-	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -34,14 +33,17 @@ type observation struct {
 
 // mayBreak reports whether requests that work now can fail after the conversion: those that rely on a partition, or on a quorum in a region.
 func (f *forecast) mayBreak() bool {
-	splits := f.old.Partition.Groups() && f.wanted.Partition != f.old.Partition && f.wanted.Partition != partition.None
+	splits := f.old.Partition.Groups() && f.wanted.Partition != f.old.Partition && !f.wanted.Partition.IsKeyspace()
 	losesPlaces := !f.old.Conditional && f.wanted.Conditional && !f.old.Layout.IsZero()
 	return splits || losesPlaces
 }
 
+// mayCross reports whether a dry run has to observe the requests: they can fail, or become transactions across shards.
+func (f *forecast) mayCross() bool { return f.mayBreak() || (f.old.HasHeads() && f.wanted.IsSharded()) }
+
 // observeLoad has all nodes that serve observe the requests.
 func (f *forecast) observeLoad(ctx context.Context) error {
-	if !f.mayBreak() {
+	if !f.mayCross() {
 		return nil
 	}
 	f.term.Sayf("observing the requests of namespace %s for %s", f.old.Name, display.DurationText(f.observe))
@@ -131,9 +133,16 @@ func (f *forecast) breakage() error {
 	if more := len(failures) - len(named); more > 0 {
 		named = append(named, fmt.Sprintf("and %d more", more))
 	}
-	advice := "No other partition rule helps: leave the namespace as it is, or change the application first"
-	if rule := f.workingRule(); rule != "" {
+	var advice string
+	switch rule := f.workingRule(); {
+	case rule != "" && f.old.HasHeads():
+		advice = fmt.Sprintf("With --shards, every request continues to work. With --partition %s, none of the observed requests would fail", parse.ShellWord(rule))
+	case rule != "":
 		advice = fmt.Sprintf("With --partition %s, none of the observed requests would fail", parse.ShellWord(rule))
+	case f.old.HasHeads():
+		advice = "With --shards, every request continues to work"
+	default:
+		advice = "No other partition rule helps: leave the namespace as it is, or change the application first"
 	}
 	return kverror.Errorf(codes.FailedPrecondition, topology.ReasonCannotConvert,
 		"namespace %s is not converted, because requests that are in use would fail: %s. %s. To convert it nevertheless, add --force",

@@ -25,6 +25,7 @@ func NamespacePartitions(term *terminal.Terminal, cluster *connect.Connection) *
 		Use:   "partitions",
 		Short: "List the largest and the busiest partitions",
 		Long: `Lists the largest and the busiest partitions of all namespaces that have a partition rule.
+Each shard of a sharded namespace is a partition.
 
 Sizes are estimates for one replica, which the nodes make in the background. They include deleted
 records until garbage collection removes them. At max_partition_bytes (kvctl config show), a

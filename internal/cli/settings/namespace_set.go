@@ -25,17 +25,22 @@ func NamespaceSet(term *terminal.Terminal, cluster *connect.Connection) *cobra.C
 		Short: "Change the settings of a namespace",
 		Long: `Changes the given settings, and keeps the others.
 
---redis, --conditional and --partition convert the namespace to another kind (see kvctl namespace
-create). An operation copies the records online, and then pauses requests for about a second to
-switch to the copy. The command waits for the switch. The nodes need disk space for the copy, and
-the switch needs every node. If the copy cannot keep up, writes are slowed down until the switch.
-The old records stay in the namespace NAME-before until you drop it. With --redis, default also
-becomes database 0 for Redis clients, if the namespace redis of a new cluster has no records.
+--redis, --conditional, --shards and --partition convert the namespace to another kind (see kvctl
+namespace create). An operation copies the records online, and then pauses requests for about a
+second to switch to the copy. The command waits for the switch. The nodes need disk space for the
+copy, and the switch needs every node. If the copy cannot keep up, writes are slowed down until the
+switch. The old records stay in the namespace NAME-before until you drop it. With --redis, default
+also becomes database 0 for Redis clients, if the namespace redis of a new cluster has no records.
 
-A conversion that splits partitions first observes the requests for 10 s. If some of them would fail
-afterwards, it is refused unless you add --force, and the message names a rule that works. --dry-run
-makes the same checks, and shows the disk space, the time, the largest partitions, and the Redis
-commands that would cross partitions.
+--shards N spreads the keys over N shards, so that the namespace grows with the cluster. Every
+command continues to work, on any keys. --shards 1 goes back to one partition. Without a number,
+Kvasir chooses one by the nodes and by the size of the namespace, and says why. A namespace of
+another kind also becomes one of the kind redis.
+
+A conversion by --partition that splits partitions first observes the requests for 10 s. If some of
+them would fail afterwards, it is refused unless you add --force, and the message names a rule that
+works. --dry-run makes the same checks, and shows the disk space, the time, the largest partitions,
+and the Redis commands that would cross partitions or shards.
 
 Changing N starts an operation (see kvctl operation) that adds or removes one replica of each key at
 a time, while reads and writes continue; --wait shows its progress. If W and R are counts, strong
@@ -76,7 +81,8 @@ rate are delayed, and then refused.
 --if-changed-epoch protects against changes by others: the change is refused, with exit code 5,
 unless the namespace was last changed in that epoch (see kvctl namespace show).`,
 		Example: `  kvctl namespace set default --redis
-  kvctl namespace set jobs --partition tag --dry-run
+  kvctl namespace set jobs --shards
+  kvctl namespace set jobs --shards 12 --dry-run
   kvctl namespace set orders --w all --r one
   kvctl namespace set orders --hints off --read-repair off
   kvctl namespace set orders --ttl 30d --if-changed-epoch 12
@@ -86,20 +92,21 @@ unless the namespace was last changed in that epoch (see kvctl namespace show).`
   kvctl namespace set cache --max-bytes 10GiB --when-full evict
   kvctl namespace set orders --reporting degrade --reporting-timeout 200ms`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			args = kind.shards.without(args)
 			r := &adminv1.UpdateNamespaceRequest{
 				Name: args[0], Settings: set.Proto(), IfChangedEpoch: ifEpoch, AllowEventual: allowEventual,
 			}
 			if converts, err := kind.parse(cmd, args[0], r); err != nil {
 				return err
 			} else if converts {
-				forRedis := kind.redis && args[0] == topology.DefaultNamespace && !kind.request.DryRun
-				if err := kind.run(cmd.Context(), r, wait || !cmd.Flags().Changed("wait")); err != nil || !forRedis {
+				isDefault := args[0] == topology.DefaultNamespace && !kind.request.DryRun
+				if err := kind.run(cmd.Context(), r, wait || !cmd.Flags().Changed("wait")); err != nil || !isDefault || !kind.redis {
 					return err
 				}
 				return offerDefaultToRedis(cmd.Context(), term, cluster)
 			}
 			if proto.Size(r.GetSettings()) == 0 {
-				return terminal.Usagef("no setting is given: want at least one of --redis, %s", strings.Join(flagNames(topology.NamespaceSettingRows()), ", "))
+				return terminal.Usagef("no setting is given: want at least one of --redis, --shards, %s", strings.Join(flagNames(topology.NamespaceSettingRows()), ", "))
 			}
 			resp, err := cluster.Leader().UpdateNamespace(cmd.Context(), r)
 			if err != nil {

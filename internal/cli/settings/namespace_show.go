@@ -51,9 +51,15 @@ func NamespaceShow(term *terminal.Terminal, cluster *connect.Connection) *cobra.
 				return err
 			}
 			changes := events.HistoryOrWarning(cmd.Context(), term, cluster, &adminv1.ListChangesRequest{Subject: "namespace", Name: args[0]})
-			doc := append(view.NamespaceDocIn(t, ns), "history", topology.Convert(changes, display.ChangeDoc))
+			doc := view.NamespaceDocIn(t, ns)
+			shards, shardDocs := view.Shards(t, ns)
+			if ns.IsSharded() {
+				doc = append(doc, "shards", shardDocs)
+			}
+			doc = append(doc, "history", topology.Convert(changes, display.ChangeDoc))
 			return term.Print(doc, func(w io.Writer) {
 				display.Fields(w, view.NamespaceFields(ns, view.GrowthNote(t, ns))...)
+				shards.WriteBelow(w)
 				events.WriteHistory(w, changes)
 			})
 		},

@@ -96,7 +96,7 @@ func TestAConversionIsRefusedForEachRequestThatWouldFail(t *testing.T) {
 		load       func(*cluster) (stop func())
 		rule, text string
 	}{
-		"many keys":    {redis(multi(101, 1)...), "tag", "more than 100 keys). No other partition rule helps"},
+		"many keys":    {redis(multi(101, 1)...), "tag", "more than 100 keys). With --shards, every request continues to work. To convert"},
 		"large values": {redis(multi(5, 900_000)...), "tag", "too large for a transaction"},
 		"keys and pages": {func(c *cluster) func() {
 			eval := []string{"EVAL", "for _, k in ipairs(KEYS) do redis.call('LSET', k, 0, redis.call('TIME')[2]) end", "60"}
@@ -111,7 +111,7 @@ func TestAConversionIsRefusedForEachRequestThatWouldFail(t *testing.T) {
 			c.redis("SET k v", "+OK")
 			return c.keepSending([]string{"EVAL", "return redis.call('RANDOMKEY')", "0"})
 		}, "tag", "DBSIZE within"},
-		"empty queue": {redis([]string{"LPOP", "queue"}), "key", "collections need a partition rule other than key). With --partition"},
+		"empty queue": {redis([]string{"LPOP", "queue"}), "key", "collections need a partition rule other than key). With --shards, every request continues to work. With --partition"},
 		"reverse scan": {library(func(ctx context.Context, c *client.Client) error {
 			_, _, err := c.ScanPage(ctx, client.Range{Prefix: []byte("user/7/")}, nil, client.Reverse())
 			return err

@@ -144,6 +144,11 @@ func (o *observed) under(rule partition.Rule) verdict {
 		}
 	}
 	switch undeclared := o.lostKey(rule, stray != nil); {
+	case rule.IsKeyspace(): // the program locks the shards that it uses, whichever these are
+		if stray == nil && undeclared != nil {
+			stray = append(keys, undeclared)
+		}
+		return verdict{crosses: rule.Shards() > 0 && (stray != nil || o.scans), keys: stray}
 	case o.collections && !rule.Groups():
 		return verdict{failure: "collections need a partition rule other than key", keys: keys}
 	case undeclared != nil:

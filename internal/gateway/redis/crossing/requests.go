@@ -8,7 +8,7 @@ import (
 
 // This file observes the requests of the Go client, gRPC and HTTP that depend on the kind of their namespace.
 
-// ObserveCall notes a program of KVService.Redis. Unlike one from the Redis port, it cannot leave the partition of its key.
+// ObserveCall notes a program of KVService.Redis. Unlike one from the Redis port, it can leave the partition of its key only for another shard.
 func (s *Sampler) ObserveCall(namespace string, key []byte, p *engine.Program) {
 	m := s.of(namespace)
 	if m == nil {
@@ -19,10 +19,14 @@ func (s *Sampler) ObserveCall(namespace string, key []byte, p *engine.Program) {
 		if !rule.Groups() {
 			return verdict{failure: "the call Redis needs a partition rule other than key", keys: keys[:1]}
 		}
-		if other := outsider(rule, key, keys); other != nil {
+		switch other := outsider(rule, key, keys); {
+		case other == nil:
+			return verdict{}
+		case rule.IsKeyspace():
+			return verdict{crosses: true, keys: [][]byte{key, other}}
+		default:
 			return verdict{failure: "the call Redis must stay within one partition", keys: [][]byte{key, other}}
 		}
-		return verdict{}
 	})
 }
 
