@@ -111,7 +111,7 @@ func TestRollWithoutTLS(t *testing.T) {
 		for i := range 4 {
 			loads.Go(func() { write(t, today, i, stop) })
 		}
-		loads.Go(func() { n.bench(n.release, stop) })
+		loads.Go(func() { n.bench(n.release, "bench", stop) })
 
 		replace(t, n.today, n.bin)
 		for name, d := range daemons {

@@ -112,7 +112,7 @@ func roll(t *testing.T, from int) {
 	for i := range 8 {
 		loads.Go(func() { write(t, today, i, stop) })
 	}
-	loads.Go(func() { c.bench(released, stop) })
+	loads.Go(func() { c.bench(released, "bench", stop) })
 	for range 4 {
 		loads.Go(func() { count(t, today, stop) })
 	}
@@ -166,6 +166,7 @@ func roll(t *testing.T, from int) {
 	if nodes, copies := c.export("default"), c.reported("default"); nodes != copies {
 		t.Errorf("the copies for reports have %d bytes of records, and the nodes %d", len(copies), len(nodes))
 	}
+	c.useShards(released, port)
 }
 
 // version returns the version of the cluster, as the kvctl of a directory shows it.
@@ -308,14 +309,14 @@ func write(t *testing.T, c *client.Client, caller int, stop chan struct{}) {
 }
 
 // bench has the client library of a release put and get, by its kvctl.
-func (c *cluster) bench(released string, stop chan struct{}) {
+func (c *cluster) bench(released, namespace string, stop chan struct{}) {
 	for {
 		select {
 		case <-stop:
 			return
 		default:
 		}
-		out, err := c.run(released, "", "bench", "-n", "bench", "--records", "500", "--value-bytes", "100", "--threads", "8", "--target", "200", "--duration", "5s", "-o", "json")
+		out, err := c.run(released, "", "bench", "-n", namespace, "--records", "500", "--value-bytes", "100", "--threads", "8", "--target", "200", "--duration", "5s", "-o", "json")
 		var result struct{ Operations, Errors int }
 		if err == nil {
 			err = json.Unmarshal([]byte(out), &result)
