@@ -38,6 +38,7 @@ var pages = map[string]string{
 	"docs/operate/disks.md":          "kvctl dev --nodes 1 --detach",
 	"docs/use/kinds.md":              "kvctl dev --nodes 1 --detach; kvctl put o/1 x",
 	"docs/use/partitions.md":         "kvctl dev --nodes 1 --detach",
+	"docs/use/shards.md":             "kvctl dev --nodes 1 --detach",
 	"docs/use/collections.md":        "kvctl dev --nodes 1 --detach",
 	"docs/use/redis-functions.md":    "kvctl dev --nodes 1 --detach",
 	"docs/use/redis.md":              "",
