@@ -119,10 +119,13 @@ func (h *hotKeys) rotate(now time.Time) {
 func (h *hotKeys) top(limit int, now time.Time) (keys []HotKey, perSecond float64, window time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.rotate(now)
+	// Only requests begin a new window. Each status asks, and would otherwise hide the first requests after a pause behind an empty window.
 	w, took := &h.previous, h.previous.took
-	if took == 0 {
-		w, took = &h.current, max(now.Sub(h.current.began), time.Second)
+	switch age := now.Sub(h.current.began); {
+	case age >= 2*hotWindow:
+		w, took = &hotWindowCounts{}, time.Second
+	case age >= hotWindow || took == 0:
+		w, took = &h.current, max(age, time.Second)
 	}
 	rate := func(drawn int) float64 { return float64(drawn) * hotSample / took.Seconds() }
 	counts := slices.DeleteFunc(slices.Clone(w.keys), func(c hotCount) bool { return c.reads+c.writes < hotLeast })
