@@ -320,7 +320,7 @@ func TestAConversionUnderTransactionsAcrossShards(t *testing.T) {
 				c.do("namespace set default --redis --partition " + rules[0])
 				l := c.startCrossLoad()
 				defer l.stop()
-				c.do("namespace set default --observe 1s --force --partition "+rules[1], "default-before")
+				c.do("namespace set default --observe 1s --partition "+rules[1], "default-before")
 				time.Sleep(time.Second)
 				l.stop()
 				l.wantAcknowledged("the converted namespace", c.keyspace())

@@ -92,7 +92,7 @@ func (o *observed) Holds(key []byte) bool {
 		}
 	}
 	held := o.Rows.Holds(key)
-	if held && !database.IsInternal(key) && !o.seen[string(key)] && len(o.undeclared) < maxUndeclared {
+	if !database.IsInternal(key) && !o.seen[string(key)] && len(o.undeclared) < maxUndeclared {
 		o.seen[string(key)] = true
 		o.undeclared = append(o.undeclared, bytes.Clone(key))
 	}

@@ -202,7 +202,7 @@ func (b *shardBench) countersAt(clients ...redis.Cmdable) operation {
 
 // costs compares the CPU time of commands on three nodes, whose ordinary ports share the clients.
 func (b *shardBench) costs(ctx context.Context, k *kvasir) error {
-	shards := []int{1, 3, 8}
+	shards := []int{1, 3, 6}
 	clients := make([][]redis.Cmdable, len(shards))
 	for i, n := range shards {
 		name := fmt.Sprint("shards", n)
@@ -222,7 +222,7 @@ func (b *shardBench) costs(ctx context.Context, k *kvasir) error {
 	all := b.duration
 	b.duration, b.settings.rounds = all/10, 3
 	defer func() { b.duration = all }()
-	t := table{rows: [][]string{{"command", "clients", "one partition, µs", "3 shards, µs", "ratio", "8 shards, µs", "ratio"}}}
+	t := table{rows: [][]string{{"command", "clients", "one partition, µs", "3 shards, µs", "ratio", "6 shards, µs", "ratio"}}}
 	for _, load := range []struct {
 		name    string
 		threads int
