@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -41,17 +42,18 @@ type Config struct {
 	DataDir       string   `yaml:"data_dir" help:"data directory (required)"`
 	Orchestrators []string `yaml:"orchestrators" help:"gRPC addresses of orchestrators, host:port (required)"`
 
-	Listen            string   `yaml:"listen" help:"host:port for clients and nodes (gRPC)"`
-	AdminListen       string   `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
-	GossipListen      string   `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
-	RedisListen       string   `yaml:"redis_listen,omitempty" help:"host:port for Redis clients, such as 0.0.0.0:7404; empty: none"`
-	RedisSentinelPort int      `yaml:"redis_sentinel_port,omitempty" help:"port that answers as a Redis Sentinel, on the host of redis_listen, such as 7406; 0: none"`
-	RedisReplicaPort  int      `yaml:"redis_replica_port,omitempty" help:"port for Sentinel clients that read from replicas, on the host of redis_listen, such as 7403; 0: none"`
-	HTTPListen        string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
-	HTTPHosts         []string `yaml:"http_hosts,omitempty" help:"host names that http_listen accepts without TLS, besides IP addresses, localhost and the host of advertise"`
-	Advertise         string   `yaml:"advertise" help:"host:port at which others reach listen (default: listen)"`
-	AdminAdvertise    string   `yaml:"admin_advertise" help:"host:port at which others reach admin_listen"`
-	GossipAdvertise   string   `yaml:"gossip_advertise" help:"host:port at which others reach gossip_listen"`
+	Listen             string   `yaml:"listen" help:"host:port for clients and nodes (gRPC)"`
+	AdminListen        string   `yaml:"admin_listen" help:"host:port for health, metrics and the console (HTTP)"`
+	GossipListen       string   `yaml:"gossip_listen" help:"host:port for gossip (TCP and UDP)"`
+	RedisListen        string   `yaml:"redis_listen,omitempty" help:"host:port for Redis clients, such as 0.0.0.0:7404; empty: none"`
+	RedisSentinelPort  int      `yaml:"redis_sentinel_port,omitempty" help:"port that answers as a Redis Sentinel, on the host of redis_listen, such as 7406; 0: none"`
+	RedisReplicaPort   int      `yaml:"redis_replica_port,omitempty" help:"port for Sentinel clients that read from replicas, on the host of redis_listen, such as 7403; 0: none"`
+	RedisClusterListen string   `yaml:"redis_cluster_listen,omitempty" help:"host:port for Redis Cluster clients, such as 0.0.0.0:7407; needs redis_listen; empty: none"`
+	HTTPListen         string   `yaml:"http_listen,omitempty" help:"host:port for HTTP clients, such as 0.0.0.0:7405; empty: none"`
+	HTTPHosts          []string `yaml:"http_hosts,omitempty" help:"host names that http_listen accepts without TLS, besides IP addresses, localhost and the host of advertise"`
+	Advertise          string   `yaml:"advertise" help:"host:port at which others reach listen (default: listen)"`
+	AdminAdvertise     string   `yaml:"admin_advertise" help:"host:port at which others reach admin_listen"`
+	GossipAdvertise    string   `yaml:"gossip_advertise" help:"host:port at which others reach gossip_listen"`
 
 	CacheBytes          int64         `yaml:"cache_bytes" help:"size of the block cache, in bytes; by default smaller with less than 1 GiB of memory, and larger with more than 2 GiB"`
 	RecordCacheBytes    int64         `yaml:"record_cache_bytes" help:"size of the cache of records that are read often or were written recently, in bytes; 0: none"`
@@ -191,6 +193,13 @@ func (c *Config) Validate() error {
 	want("redis_sentinel_port", c.RedisSentinelPort, "0 to 65535", c.RedisSentinelPort >= 0 && c.RedisSentinelPort <= math.MaxUint16)
 	want("redis_replica_port", c.RedisReplicaPort, "0 to 65535", c.RedisReplicaPort >= 0 && c.RedisReplicaPort <= math.MaxUint16)
 	want("redis_replica_port", c.RedisReplicaPort, "another port than redis_sentinel_port", c.RedisReplicaPort == 0 || c.RedisReplicaPort != c.RedisSentinelPort)
+	if c.RedisClusterListen != "" {
+		bad("redis_cluster_listen", rpc.CheckAddress(c.RedisClusterListen, false))
+		// The server tells its ports apart by their numbers.
+		taken := []string{portIn(c.RedisListen), strconv.Itoa(c.RedisSentinelPort), strconv.Itoa(c.RedisReplicaPort)}
+		want("redis_cluster_listen", c.RedisClusterListen, "another port than redis_listen, redis_sentinel_port and redis_replica_port",
+			!slices.Contains(taken, portIn(c.RedisClusterListen)))
+	}
 	if c.HTTPListen != "" {
 		bad("http_listen", rpc.CheckAddress(c.HTTPListen, false))
 	}
@@ -242,7 +251,7 @@ func (c *Config) role() topology.Role {
 // node, such as the name. Of secrets and their files it only includes whether they are set.
 func (c Config) hash() uint64 {
 	c.Name, c.Zone, c.Region, c.DataDir = "", "", "", ""
-	c.RedisListen, c.HTTPListen, c.HTTPHosts = "", "", nil
+	c.RedisListen, c.RedisClusterListen, c.HTTPListen, c.HTTPHosts = "", "", "", nil
 	c.RedisSentinelPort, c.RedisReplicaPort = 0, 0
 	c.ReadyWhen, c.OnRemoved = "", "" // they are about the supervisor
 	c.Listen, c.AdminListen, c.GossipListen, c.Advertise, c.AdminAdvertise, c.GossipAdvertise = "", "", "", "", "", ""

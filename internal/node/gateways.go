@@ -47,18 +47,35 @@ func (g *gateways) listen(cfg *Config) (err error) {
 	return err
 }
 
-// ports returns the ports of a node. A gateway that listens on all addresses is reached by the host that the node advertises.
+// ports returns the ports of a node.
 func (c *Config) ports() *port.Set {
-	advertised := func(listen string) string {
-		if _, number, err := net.SplitHostPort(listen); err == nil && rpc.CheckAddress(listen, true) != nil {
-			return net.JoinHostPort(secure.HostIn(c.Advertise), number)
-		}
-		return listen
-	}
 	return &port.Set{
-		Addresses:   [...]string{port.GRPC: c.Advertise, port.Redis: advertised(c.RedisListen), port.HTTP: advertised(c.HTTPListen), port.Admin: c.AdminAdvertise},
+		Addresses:   [...]string{port.GRPC: c.Advertise, port.Redis: c.advertised(c.RedisListen), port.HTTP: c.advertised(c.HTTPListen), port.Admin: c.AdminAdvertise},
 		MemoryBytes: c.MemoryBytes, Logger: c.Logger,
 	}
+}
+
+// advertised returns the address at which clients reach a gateway. One that listens on all addresses is reached by the host that the
+// node advertises.
+func (c *Config) advertised(listen string) string {
+	if number := portIn(listen); number != "" && rpc.CheckAddress(listen, true) != nil {
+		return net.JoinHostPort(secure.HostIn(c.Advertise), number)
+	}
+	return listen
+}
+
+// portIn returns the port of an address, or "" if it has none.
+func portIn(address string) string {
+	_, number, _ := net.SplitHostPort(address)
+	return number
+}
+
+// besideRedis returns the address of a port on the host of redis_listen, or "" for port 0.
+func (c *Config) besideRedis(number int) string {
+	if number == 0 {
+		return ""
+	}
+	return net.JoinHostPort(secure.HostIn(c.RedisListen), strconv.Itoa(number))
 }
 
 // stop returns when the requests that have begun are answered.
@@ -93,8 +110,9 @@ func (n *Node) startGateways() {
 		})
 	}
 	if g.redisListener != nil {
-		sentinelAddress := n.addRedisPort("redis_sentinel_port", n.cfg.RedisSentinelPort)
-		replicaAddress := n.addRedisPort("redis_replica_port", n.cfg.RedisReplicaPort)
+		sentinelAddress := n.addRedisPort("redis_sentinel_port", n.cfg.besideRedis(n.cfg.RedisSentinelPort))
+		replicaAddress := n.addRedisPort("redis_replica_port", n.cfg.besideRedis(n.cfg.RedisReplicaPort))
+		clusterAddress := n.addRedisPort("redis_cluster_listen", n.cfg.RedisClusterListen)
 		serve(redis.New(redis.Config{
 			Client: g.client.Load, Topology: n.fence.Topology, Run: n.coordinator.Run, Cursors: &g.cursors, Hub: n.hub, Scripts: n.scripts, Guard: n.guard,
 			Hold: n.coordinator.Hold, Transport: n.transport, Pool: n.pool, Logger: n.cfg.Logger, Metrics: n.registry, Software: n.cfg.Software, Grace: n.cfg.DrainTimeout,
@@ -102,7 +120,8 @@ func (n *Node) startGateways() {
 			Crossings: &g.crossings, AwaitThrottle: n.coordinator.Admission.AwaitThrottle, Reader: &g.reader,
 			DeleteUpTo: n.coordinator.DeleteUpTo, LatestMillis: func() int64 { return max(n.clock.Now()+2*replica.MaxOffset, n.clock.Last().Millis()) },
 			Slow: n.peers.Slow, HealthChanged: n.healthChanged, Alive: n.peers.Alive, SentinelAddress: sentinelAddress, ReplicaAddress: replicaAddress,
-			Get: kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
+			ClusterAddress: clusterAddress,
+			Get:            kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
 		}).Serve, g.redisListener)
 	}
 	if g.httpListener != nil {
@@ -114,23 +133,22 @@ func (n *Node) startGateways() {
 	}
 }
 
-// addRedisPort lets the Redis listener also accept at another port of its host, and returns the address for clients, or "".
+// addRedisPort lets the Redis listener also accept at another address, and returns the address for clients, or "".
 //
 // A port that cannot be opened does not stop the node. The chart, Compose and kvctl dev set these ports for existing clusters, too, where
 // another program may have them. The node does not name such a port to clients.
-func (n *Node) addRedisPort(setting string, number int) string {
-	if number == 0 {
+func (n *Node) addRedisPort(setting, listen string) string {
+	if listen == "" {
 		return ""
 	}
-	at := func(address string) string { return net.JoinHostPort(secure.HostIn(address), strconv.Itoa(number)) }
-	l, err := n.cfg.Seams.Listen(at(n.cfg.RedisListen))
+	l, err := n.cfg.Seams.Listen(listen)
 	if err != nil {
-		n.cfg.Logger.Error("cannot open a port for Sentinel mode, so the node runs without it: free the port or change the setting, and restart the node",
+		n.cfg.Logger.Error("cannot open a port for Sentinel mode or cluster mode, so the node runs without it: free the port or change the setting, and restart the node",
 			"setting", setting, "err", err)
 		return ""
 	}
 	n.gateways.redisListener = port.Merge(n.gateways.redisListener, l)
-	return at(n.transport.Ports.Addresses[port.Redis])
+	return n.cfg.advertised(listen)
 }
 
 // newClient returns a client of the cluster that has the certificate of this node.

@@ -101,7 +101,7 @@ func flatten(n *yaml.Node, name string, values map[string]string) error {
 // ends in a dot stands for all settings below it.
 var (
 	nodeSettings = []string{
-		"name", "zone", "region", "role", "data_dir", "orchestrators", "listen", "admin_listen", "gossip_listen", "redis_listen", "redis_sentinel_port", "redis_replica_port", "http_listen", "http_hosts", "advertise", "admin_advertise", "gossip_advertise",
+		"name", "zone", "region", "role", "data_dir", "orchestrators", "listen", "admin_listen", "gossip_listen", "redis_listen", "redis_sentinel_port", "redis_replica_port", "redis_cluster_listen", "http_listen", "http_hosts", "advertise", "admin_advertise", "gossip_advertise",
 		"cache_bytes", "record_cache_bytes", "memtable_bytes", "min_blob_bytes", "cpu_limit", "min_free_disk_bytes", "scrub_cycle", "scrub_bytes_per_second",
 		"move_bytes_per_second", "move_commit_delay", "drain_timeout", "disk_stall_after", "ready_when", "on_removed", "tls.", "admin_tls", "gossip_key", "backup_key_file", "log.", "audit.",
 		"console", "console_data", "console_grafana", "stop_wait", "insecure",

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/cluster"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -33,6 +34,8 @@ type call struct {
 	aborted bool
 	// ahead is what prefetch has found.
 	ahead *readResult
+	// slots, unless it is nil, has the hash slots of the keys that its scans yield.
+	slots *cluster.Slots
 }
 
 // sessionCommands returns the functions of the commands with the trait engine.Connection. If only a subcommand has that, its name counts.
@@ -44,6 +47,7 @@ func sessionCommands() map[string]func(*call) any {
 		"wait": wait, "waitaof": waitAOF, "script": scriptCommand,
 		"client": clientCommand, "command": describe, "info": info, "config": config, "debug": debug, "sentinel": sentinelCommand, "role": role,
 		"slowlog": slowlogCommand, "commandlog": commandlog, "latency": latency, "monitor": monitorCommand, "acl": acl,
+		"cluster": clusterCommand, "asking": acknowledge, "readonly": acknowledge, "readwrite": acknowledge,
 		"function|kill": killScripts,
 		"himport":       func(c *call) any { return c.imports.serve(c.args) },
 	}
@@ -98,6 +102,10 @@ func (c *call) run() {
 	case traits.Has(engine.Connection):
 		reply = c.serveBySession()
 		c.showState()
+	case c.atClusterPort() && slotCommands[def.Name] != nil:
+		reply = c.serveBySlots()
+	case c.atClusterPort() && traits.Has(engine.Libraries):
+		reply = c.serveLibrariesAtMaster()
 	case traits.Has(engine.Libraries):
 		reply = c.serveLibraries()
 	case c.onlyListens() && len(c.args) <= 2: // PING has the form of a message then
@@ -153,6 +161,9 @@ func wrongArity(name string) engine.Error {
 // unknownCommand is the error of Redis. Of commands that people know it says why they are missing.
 func unknownCommand(args [][]byte) engine.Error {
 	name := string(args[0][:min(len(args[0]), 128)])
+	if clusterCommandNamed(args[0]) != nil { // JuiceFS takes any error with the words "cluster mode" for a cluster
+		return engine.Errorf("ERR unknown command '%s': connect Redis Cluster clients to the port of the setting redis_cluster_listen", name)
+	}
 	if why := engine.Missing(args[0]); why != "" {
 		return engine.Errorf("ERR unknown command '%s': Kvasir has no %s", name, why)
 	}

@@ -121,7 +121,7 @@ func (s *Server) describePort(r *roster.Request) *roster.Port {
 	p := &roster.Port{}
 	if s.stopping.Err() == nil {
 		p.Address = s.cfg.Transport.Ports.Addresses[port.Redis]
-		p.SentinelAddress, p.ReplicaAddress = s.cfg.SentinelAddress, s.cfg.ReplicaAddress
+		p.SentinelAddress, p.ReplicaAddress, p.ClusterAddress = s.cfg.SentinelAddress, s.cfg.ReplicaAddress, s.cfg.ClusterAddress
 	}
 	if r.GetList() {
 		p.Clients = topology.Convert(s.everyClient(), (*conn).describe)

@@ -25,8 +25,10 @@ import (
 type cluster struct {
 	// doors are the ports for clients of Redis.
 	gateways []string
-	nodes    []*node.Node
-	control  adminv1.ControlServiceClient
+	// clusterPorts are those for clients of Redis Cluster.
+	clusterPorts []string
+	nodes        []*node.Node
+	control      adminv1.ControlServiceClient
 	// status is that of the first node.
 	status adminv1.StatusServiceClient
 	admins []string
@@ -41,7 +43,7 @@ func startCluster(t testing.TB, nodes int, change ...func(*orchestrator.Config))
 // startClusterWith is startCluster for nodes that know how much memory they may use.
 func startClusterWith(t testing.TB, nodes int, memoryBytes uint64, change ...func(*orchestrator.Config)) *cluster {
 	t.Helper()
-	a := loopback.Addresses(t, 4+4*nodes)
+	a := loopback.Addresses(t, 4+5*nodes)
 	logger := slog.New(slog.DiscardHandler)
 	orch := orchestrator.Defaults()
 	orch.Name, orch.DataDir = "orch1", filepath.Join(t.TempDir(), "orch1")
@@ -63,17 +65,17 @@ func startClusterWith(t testing.TB, nodes int, memoryBytes uint64, change ...fun
 	defer cancel()
 	var endpoints []string
 	for i := range nodes {
-		cfg, at := node.DefaultsFor(memoryBytes), a[4+4*i:]
+		cfg, at := node.DefaultsFor(memoryBytes), a[4+5*i:]
 		cfg.Name = fmt.Sprint("node", i+1)
 		cfg.DataDir, cfg.Orchestrators = filepath.Join(t.TempDir(), cfg.Name), []string{a[0]}
-		cfg.Listen, cfg.AdminListen, cfg.GossipListen, cfg.RedisListen = at[0], at[1], at[2], at[3]
+		cfg.Listen, cfg.AdminListen, cfg.GossipListen, cfg.RedisListen, cfg.RedisClusterListen = at[0], at[1], at[2], at[3], at[4]
 		cfg.Logger, cfg.Fatal, cfg.DrainTimeout = logger, func(err error) { t.Error(err) }, 2*time.Second
 		n, err := node.Start(ctx, cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(n.Stop)
-		c.admins = append(c.admins, at[1])
+		c.admins, c.clusterPorts = append(c.admins, at[1]), append(c.clusterPorts, at[4])
 		c.nodes, c.gateways, endpoints = append(c.nodes, n), append(c.gateways, at[3]), append(endpoints, at[0])
 	}
 	conn, err := grpc.NewClient(endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials()))

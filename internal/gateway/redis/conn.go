@@ -27,6 +27,7 @@ type conn struct {
 	*Server
 	transport *rpc.GatewayConn
 	port      sentinel.Port
+	cluster   *clusterSession // nil except at the cluster port
 	ctx       context.Context
 	cancel    context.CancelFunc
 	in        input
@@ -80,7 +81,7 @@ type conn struct {
 }
 
 func newConn(s *Server, transport *rpc.GatewayConn, accepted *port.Conn) *conn {
-	c := &conn{Server: s, transport: transport, port: s.portOf(transport), begun: time.Now(), mailbox: tracking.NewMailbox()}
+	c := &conn{Server: s, transport: transport, port: s.portOf(transport), cluster: s.newClusterSession(transport), begun: time.Now(), mailbox: tracking.NewMailbox()}
 	c.id = int64(s.cfg.Roster.Self()%(1<<20)<<32) + s.lastID.Add(1)%(1<<32) // programs keep it in a float
 	memory := transport.Memory()
 	c.transactionMemory = memory.Reserve()
@@ -122,6 +123,10 @@ func (c *conn) serve() {
 			defer port.Linger(c.transport)
 		case err != nil:
 			return
+		}
+		if moved := c.redirect(commands); moved != "" {
+			c.send(moved)
+			commands = nil
 		}
 		err = c.runWithinBudget(commands)
 		if c.showActivity(nil); err != nil || c.flushAndRead() != nil || c.pushInvalidations() != nil {
@@ -331,7 +336,7 @@ func (c call) outlivesClient() bool {
 }
 
 func (c *conn) call(args [][]byte) call {
-	return call{conn: c, def: engine.Find(args), args: args}
+	return call{conn: c, def: c.command(args), args: args}
 }
 
 // take takes over the reply of a command, if the client wants it.

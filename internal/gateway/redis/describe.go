@@ -12,26 +12,26 @@ import (
 
 // describe answers COMMAND, which clients ask to find the keys in commands, and redis-cli to help people who type.
 func describe(c *call) any {
-	all, what := engine.Commands(), "info"
+	all, what := c.commands(), "info"
 	if len(c.args) > 1 {
 		what = strings.ToLower(string(c.args[1]))
 	}
 	switch {
 	case what == "info" && len(c.args) <= 2:
-		return topology.Convert(all, describeCommand)
+		return topology.Convert(all, c.describeCommand)
 	case what == "info":
-		return topology.Convert(c.args[2:], func(name []byte) any { return describeCommand(engine.Find([][]byte{name})) })
+		return topology.Convert(c.args[2:], func(name []byte) any { return c.describeCommand(c.command([][]byte{name})) })
 	case what == "count":
 		return len(all)
 	case what == "list":
-		return listCommands(c.args[2:])
+		return listCommands(all, c.args[2:])
 	}
 	return keysOf(c.args[2:], what == "getkeysandflags")
 }
 
-func listCommands(options [][]byte) any {
+func listCommands(all []*engine.Command, options [][]byte) any {
 	if len(options) == 0 {
-		return commandNames(func(*engine.Command) bool { return true })
+		return commandNames(all, func(*engine.Command) bool { return true })
 	}
 	if len(options) != 3 || !strings.EqualFold(string(options[0]), "filterby") {
 		return errSyntax
@@ -43,13 +43,13 @@ func listCommands(options [][]byte) any {
 		return commandsIn(options[2])
 	case "pattern":
 		like := bytes.ToLower(options[2])
-		return commandNames(func(def *engine.Command) bool { return glob.Matches(like, []byte(def.Name)) })
+		return commandNames(all, func(def *engine.Command) bool { return glob.Matches(like, []byte(def.Name)) })
 	}
 	return errSyntax
 }
 
-func commandNames(wanted func(*engine.Command) bool) (names []any) {
-	for _, def := range engine.Commands() {
+func commandNames(all []*engine.Command, wanted func(*engine.Command) bool) (names []any) {
+	for _, def := range all {
 		if wanted(def) {
 			names = append(names, def.Name)
 		}
@@ -84,7 +84,7 @@ func commandsIn(name []byte) any {
 	if i < 0 {
 		return engine.Errorf("ERR Unknown category '%.128s': ACL CAT lists those that Kvasir has", name)
 	}
-	return commandNames(categories[i].has)
+	return commandNames(engine.Commands(), categories[i].has)
 }
 
 func keysOf(args [][]byte, withFlags bool) any {
@@ -111,7 +111,7 @@ func keyFlags(traits engine.Traits) engine.Flags {
 	return engine.Flags{"RO", "access"}
 }
 
-func describeCommand(def *engine.Command) any {
+func (c *conn) describeCommand(def *engine.Command) any {
 	if def == nil {
 		return engine.NullArray{}
 	}
@@ -127,5 +127,9 @@ func describeCommand(def *engine.Command) any {
 	if def.Has(engine.NoAuth) {
 		flags = append(flags, "no_auth")
 	}
-	return []any{def.Name, def.Arity, flags, def.First, def.Last, def.Step, none, none, none, none} // categories, tips, key specifications, subcommands
+	tips := none
+	if c.atClusterPort() {
+		tips = clusterTips[def.Name]
+	}
+	return []any{def.Name, def.Arity, flags, def.First, def.Last, def.Step, none, tips, none, none} // categories, tips, key specifications, subcommands
 }

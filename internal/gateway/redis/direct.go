@@ -325,6 +325,13 @@ func (r *directRows) Scan(keys engine.Range, yield func(key, value []byte) bool)
 		return err
 	}
 	defer func() { done(err) }()
+	if r.slots != nil {
+		return scanWithin(r.slots, keys, yield, r.scan)
+	}
+	return r.scan(keys, yield)
+}
+
+func (r *directRows) scan(keys engine.Range, yield func(key, value []byte) bool) error {
 	if keys.Limit > 0 { // a step of SCAN
 		return scanRows(r.ctx, r.db(), keys, yield, r.ns(), client.NoSnapshot())
 	}

@@ -13,7 +13,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/cluster"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/keyspace"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
 	"github.com/kvasirdb/kvasir/internal/redis/database"
@@ -87,6 +89,10 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
 	case c.db() == nil:
 		return source{}, errLoading
 	}
+	if c.atClusterPort() {
+		c.slotMaps.Map(c.ctx, ns.Name) // the feed only filters events for a namespace that has a map
+		label = clusterLabel + label
+	}
 	f := c.acquireFeed(ns)
 	if expired {
 		f.EnableExpired()
@@ -126,9 +132,10 @@ type feeds struct {
 
 type feed struct {
 	*keyspace.Notifier
-	all         *feeds
-	id, lineage uint32
-	namespace   string
+	all           *feeds
+	id, lineage   uint32
+	namespace     string
+	clusterEvents *cluster.EventFilter
 	// ctx ends with the feed, and its cause says why.
 	ctx   context.Context
 	end   context.CancelCauseFunc
@@ -145,6 +152,7 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 		return f
 	}
 	f := &feed{all: all, id: ns.ID, lineage: ns.Lineage(), namespace: ns.Name, users: 1}
+	f.clusterEvents = s.newClusterEvents(f)
 	f.ctx, f.end = context.WithCancelCause(s.work)
 	if old := all.of[ns.ID]; old != nil {
 		old.end(old.ended(ns)) // or subscribers would get each event from both
@@ -156,7 +164,9 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 		Emit: func(event string, stored []byte) {
 			if n, key, ok := database.Number(0).Within(ns).Split(stored); ok {
 				s.tracked.Changed(ns.ID, stored, key)
-				f.notify(s.cfg.Hub, event, n, bytes.Clone(key)) // it is part of a large response
+				key = bytes.Clone(key) // it is part of a large response
+				f.notify(s.cfg.Hub, "", event, n, key)
+				f.clusterEvents.Offer(cluster.Event{Name: event, Database: n, Key: key, Slot: partition.SlotOf(stored)}, time.Now())
 			}
 		},
 		Missed: func() { s.tracked.AnyChanged(ns.ID) },
@@ -169,14 +179,15 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 	return f
 }
 
-// notify delivers an event under all names that a namespace can have. Each subscription has one of them as its label.
-func (f *feed) notify(hub *pubsub.Hub, event string, n int, key []byte) {
+// notify delivers an event under all names that a namespace can have. Each subscription has one of them as its label, behind
+// the prefix of its port.
+func (f *feed) notify(hub *pubsub.Hub, labelPrefix, event string, n int, key []byte) {
 	if f.ctx.Err() != nil {
 		return
 	}
 	send := func(name, label string) {
-		hub.Notify(&pubsub.Message{NamespaceId: f.lineage, Channel: append([]byte(byKey+name+"__:"), key...), Payload: []byte(event)}, label)
-		hub.Notify(&pubsub.Message{NamespaceId: f.lineage, Channel: []byte(byEvent + name + "__:" + event), Payload: key}, label)
+		hub.Notify(&pubsub.Message{NamespaceId: f.lineage, Channel: append([]byte(byKey+name+"__:"), key...), Payload: []byte(event)}, labelPrefix+label)
+		hub.Notify(&pubsub.Message{NamespaceId: f.lineage, Channel: []byte(byEvent + name + "__:" + event), Payload: key}, labelPrefix+label)
 	}
 	names := []string{strconv.Itoa(n)}
 	if send(names[0], anyDatabase); n == 0 {

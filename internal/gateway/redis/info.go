@@ -76,6 +76,10 @@ func (c *call) infoSections() []infoSection {
 		used = c.cfg.Quota.Size(id)
 		peak = max(peak, used)
 	}
+	clusterEnabled := 0
+	if c.atClusterPort() {
+		clusterEnabled = 1
+	}
 	return []infoSection{
 		{"Server", []any{
 			"redis_version", c.cfg.Topology().RedisVersion(), "redis_mode", c.mode(), "kvasir_version", c.cfg.Software, "os", runtime.GOOS, "arch_bits", strconv.IntSize,
@@ -95,7 +99,7 @@ func (c *call) infoSections() []infoSection {
 			"keyspace_hits", c.cfg.Lookups.Hits.Load(), "keyspace_misses", c.cfg.Lookups.Misses.Load(),
 		}},
 		{"CPU", []any{"used_cpu_sys", seconds(cpu.Stime), "used_cpu_user", seconds(cpu.Utime)}},
-		{"Cluster", []any{"cluster_enabled", 0}},
+		{"Cluster", []any{"cluster_enabled", clusterEnabled}},
 	}
 }
 

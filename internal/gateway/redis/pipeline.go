@@ -42,7 +42,7 @@ func (c *conn) rule() partition.Rule {
 }
 
 // keepsOrder reports whether the client may rely on the order of pipelined commands for different shards.
-func (c *conn) keepsOrder() bool { return true }
+func (c *conn) keepsOrder() bool { return !c.atClusterPort() }
 
 // joinsShards reports whether the commands for different shards must not run side by side.
 func (c *conn) joinsShards() bool { return c.rule().Shards() > 0 && c.keepsOrder() }

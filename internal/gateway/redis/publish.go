@@ -69,7 +69,8 @@ func notPubsub(args [][]byte) engine.Error {
 	return ""
 }
 
-// pubsubCommand serves PUBSUB, for the channels of the connection's namespace on all nodes.
+// pubsubCommand serves PUBSUB, for the channels of the connection's namespace on all nodes. At the cluster port, it is for this
+// node alone, because clients add up the replies of all nodes.
 func pubsubCommand(c *call) any {
 	request := &adminv1.ListSubscriptionsRequest{}
 	what, shards := strings.CutPrefix(strings.ToLower(string(c.args[1])), "shard")
@@ -91,7 +92,11 @@ func pubsubCommand(c *call) any {
 		return refused
 	}
 	request.NamespaceId = ns.Lineage()
-	counts := c.cfg.Hub.Subscribers(c.ctx, request)
+	subscribers := c.cfg.Hub.Subscribers
+	if c.atClusterPort() {
+		subscribers = c.cfg.Hub.LocalSubscribers
+	}
+	counts := subscribers(c.ctx, request)
 	var reply []any
 	switch what {
 	case "numpat":

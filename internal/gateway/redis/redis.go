@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/gateway/redis/cluster"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/crossing"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/monitor"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/pubsub"
@@ -53,9 +55,9 @@ type Config struct {
 	HealthChanged func() <-chan struct{}
 	// Alive reports whether a node is expected to answer.
 	Alive func(node uint64) bool
-	// SentinelAddress and ReplicaAddress are the host:port at which clients reach those ports. Each is "" if the node lacks the port.
-	// The listener of Serve must also accept their connections.
-	SentinelAddress, ReplicaAddress string
+	// SentinelAddress, ReplicaAddress and ClusterAddress are the host:port at which clients reach those ports. Each is "" if the node
+	// lacks the port. The listener of Serve must also accept their connections.
+	SentinelAddress, ReplicaAddress, ClusterAddress string
 	// SharesReads is coordinator.Coordinator.SharesReads.
 	SharesReads func(_ *topology.Namespace, key []byte) bool
 	// Get serves the gets by which a program reads a snapshot.
@@ -127,6 +129,7 @@ type Server struct {
 	monitors   *monitor.Relay
 	primaries  atomic.Pointer[primaries]
 	watcher    *sentinel.Watcher
+	slotMaps   *cluster.Watcher
 	// sentinelHub has the subscribers of the Sentinel port.
 	sentinelHub *pubsub.Hub
 	// censuses has a *census for the identifiers of the namespaces that clients have asked about.
@@ -152,6 +155,7 @@ func New(cfg Config) *Server {
 	s.feeds.of = map[uint32]*feed{}
 	s.primaries.Store(&primaries{})
 	s.watcher, s.sentinelHub = s.newWatcher(), newSentinelHub()
+	s.slotMaps = s.newSlotWatcher()
 	cfg.Hub.OnSignal(s.wake)
 	cfg.Hub.OnRequest(unblockRequest, s.unblock)
 	s.monitors = monitor.New(cfg.Hub, s.conns.Go)
@@ -174,6 +178,9 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	watching, endWatch := context.WithCancel(ctx)
 	defer endWatch()
 	s.conns.Go(func() { s.watcher.Run(watching) })
+	if s.cfg.ClusterAddress != "" {
+		s.conns.Go(func() { s.slotMaps.Run(watching) })
+	}
 	for _, task := range []func(context.Context){s.probe, s.watchRoles} {
 		s.conns.Go(func() {
 			for tick := time.Tick(waiting.ProbeInterval); ctx.Err() == nil && work.Err() == nil; {
@@ -307,7 +314,7 @@ func newMetrics(reg prometheus.Registerer) metrics {
 		m.refusals.WithLabelValues(limit)
 	}
 	m.stats = map[*engine.Command]*commandStats{}
-	for _, def := range append(engine.Commands(), nil) {
+	for _, def := range slices.Concat(engine.Commands(), clusterCommands, []*engine.Command{nil}) {
 		m.stats[def] = &commandStats{counter: sync.OnceValue(func() prometheus.Counter {
 			return m.commands.WithLabelValues(cmp.Or(def, &engine.Command{Name: "unknown"}).Name)
 		})}

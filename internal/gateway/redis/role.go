@@ -14,6 +14,9 @@ func (c *conn) mode() string {
 	if c.atSentinelPort() {
 		return "sentinel"
 	}
+	if c.atClusterPort() {
+		return "cluster"
+	}
 	return "standalone"
 }
 
@@ -39,6 +42,8 @@ func role(c *call) any {
 		return []any{"sentinel", topology.Convert(s.Masters(), func(name string) any { return name })}
 	case c.isStandby():
 		return []any{"slave", "", 0, "connected", -1}
+	case c.atClusterPort():
+		return []any{"master", 0, []any{}}
 	}
 	view, _ := c.viewBy(c.watcher.View)
 	if c.port == sentinel.ReplicaPort {

@@ -18,18 +18,19 @@ import (
 
 // portOf returns the port at which a connection has arrived. The ports of a node share one host.
 func (s *Server) portOf(conn net.Conn) sentinel.Port {
-	numberIn := func(address string) string {
-		_, number, _ := net.SplitHostPort(address)
-		return number
-	}
-	switch number := numberIn(conn.LocalAddr().String()); number {
+	switch number := portNumberIn(conn.LocalAddr().String()); number {
 	case "":
-	case numberIn(s.cfg.SentinelAddress):
+	case portNumberIn(s.cfg.SentinelAddress):
 		return sentinel.SentinelPort
-	case numberIn(s.cfg.ReplicaAddress):
+	case portNumberIn(s.cfg.ReplicaAddress):
 		return sentinel.ReplicaPort
 	}
 	return sentinel.RedisPort
+}
+
+func portNumberIn(address string) string {
+	_, number, _ := net.SplitHostPort(address)
+	return number
 }
 
 func (c *conn) atSentinelPort() bool { return c.port == sentinel.SentinelPort }

@@ -200,6 +200,16 @@ func (h *Hub) Topics(id uint32) (channels, patterns int) {
 	return 0, 0
 }
 
+// LocalSubscribers is Subscribers for this node alone.
+func (h *Hub) LocalSubscribers(ctx context.Context, r *adminv1.ListSubscriptionsRequest) map[string]int {
+	list, _ := h.ListSubscriptions(ctx, r) // it never fails
+	counts := map[string]int{}
+	for _, e := range list.GetEntries() {
+		counts[string(e.GetName())] = int(e.GetSubscribers())
+	}
+	return counts
+}
+
 // ListSubscriptions implements adminv1.ChannelServiceServer.
 func (h *Hub) ListSubscriptions(_ context.Context, r *adminv1.ListSubscriptionsRequest) (*adminv1.ListSubscriptionsResponse, error) {
 	counts := map[string]int{}

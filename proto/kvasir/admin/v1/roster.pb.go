@@ -83,8 +83,10 @@ type DescribePortResponse struct {
 	// The ports that report the roles of a Sentinel and of a replica. Each is empty if the node lacks it, or is stopping.
 	SentinelAddress string `protobuf:"bytes,3,opt,name=sentinel_address,json=sentinelAddress,proto3" json:"sentinel_address,omitempty"`
 	ReplicaAddress  string `protobuf:"bytes,4,opt,name=replica_address,json=replicaAddress,proto3" json:"replica_address,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The port for clients of Redis Cluster. It is empty if the node lacks it, or is stopping.
+	ClusterAddress string `protobuf:"bytes,5,opt,name=cluster_address,json=clusterAddress,proto3" json:"cluster_address,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DescribePortResponse) Reset() {
@@ -141,6 +143,13 @@ func (x *DescribePortResponse) GetSentinelAddress() string {
 func (x *DescribePortResponse) GetReplicaAddress() string {
 	if x != nil {
 		return x.ReplicaAddress
+	}
+	return ""
+}
+
+func (x *DescribePortResponse) GetClusterAddress() string {
+	if x != nil {
+		return x.ClusterAddress
 	}
 	return ""
 }
@@ -403,12 +412,13 @@ const file_kvasir_admin_v1_roster_proto_rawDesc = "" +
 	"\x1ckvasir/admin/v1/roster.proto\x12\x0fkvasir.admin.v1\"=\n" +
 	"\x13DescribePortRequest\x12\x12\n" +
 	"\x04list\x18\x01 \x01(\bR\x04list\x12\x12\n" +
-	"\x04kill\x18\x02 \x03(\x03R\x04kill\"\xbc\x01\n" +
+	"\x04kill\x18\x02 \x03(\x03R\x04kill\"\xe5\x01\n" +
 	"\x14DescribePortResponse\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x126\n" +
 	"\aclients\x18\x02 \x03(\v2\x1c.kvasir.admin.v1.RedisClientR\aclients\x12)\n" +
 	"\x10sentinel_address\x18\x03 \x01(\tR\x0fsentinelAddress\x12'\n" +
-	"\x0freplica_address\x18\x04 \x01(\tR\x0ereplicaAddress\"\xba\x06\n" +
+	"\x0freplica_address\x18\x04 \x01(\tR\x0ereplicaAddress\x12'\n" +
+	"\x0fcluster_address\x18\x05 \x01(\tR\x0eclusterAddress\"\xba\x06\n" +
 	"\vRedisClient\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12#\n" +
