@@ -30,9 +30,10 @@ x-node-environment: &node-environment
   KVNODE_INSECURE: "on"
   KVNODE_ORCHESTRATORS: orch1:7390,orch2:7390,orch3:7390
   KVNODE_REDIS_LISTEN: 0.0.0.0:7404
-  # These two are not published, because only containers can resolve the host names that Sentinels return.
+  # These three are not published, because only containers can resolve the host names that Sentinel mode and cluster mode return.
   KVNODE_REDIS_SENTINEL_PORT: "7406"
   KVNODE_REDIS_REPLICA_PORT: "7403"
+  KVNODE_REDIS_CLUSTER_LISTEN: 0.0.0.0:7407
   KVNODE_HTTP_LISTEN: 0.0.0.0:7405
   # Docker would restart a node that was removed for ever. A provisioner deletes its container instead.
   KVNODE_ON_REMOVED: ${KVASIR_ON_REMOVED:-start_over}

@@ -7,7 +7,7 @@ peers:
 # For the nodes that autonomy.yml lets the orchestrators launch. secure.yml replaces the list.
 provisioner:
   docker:
-    env: ["KVNODE_REDIS_LISTEN=0.0.0.0:7404", KVNODE_REDIS_SENTINEL_PORT=7406, KVNODE_REDIS_REPLICA_PORT=7403]
+    env: ["KVNODE_REDIS_LISTEN=0.0.0.0:7404", KVNODE_REDIS_SENTINEL_PORT=7406, KVNODE_REDIS_REPLICA_PORT=7403, "KVNODE_REDIS_CLUSTER_LISTEN=0.0.0.0:7407"]
 # What the cluster begins with; later changes are made with kvctl config.
 bootstrap:
   founding_nodes: 5

@@ -25,7 +25,7 @@ LABEL org.opencontainers.image.title="Kvasir" \
 USER 65532:65532
 VOLUME /data
 ENV KVNODE_DATA_DIR=/data KVORCH_DATA_DIR=/data
-EXPOSE 7390 7391 7392 7393 7400 7401 7402 7403 7404 7405 7406
+EXPOSE 7390 7391 7392 7393 7400 7401 7402 7403 7404 7405 7406 7407
 HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["/bin/kvnode", "health"]
 # Runs kvnode if the environment has its settings, else a node with its orchestrator for trials.
 # That node has no TLS, so it serves published ports only with -e KVNODE_INSECURE=on.

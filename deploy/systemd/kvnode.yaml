@@ -2,9 +2,10 @@ name: node1
 advertise: kv1:7400
 admin_advertise: kv1:7401
 gossip_advertise: kv1:7402
-# redis_listen: 0.0.0.0:7404 # for Redis clients; the next two ports need it
+# redis_listen: 0.0.0.0:7404 # for Redis clients; the next three ports need it
 redis_sentinel_port: 7406
 redis_replica_port: 7403
+redis_cluster_listen: 0.0.0.0:7407
 
 data_dir: /var/lib/kvasir/node
 orchestrators: ["kv1:7390", "kv2:7390", "kv3:7390"]

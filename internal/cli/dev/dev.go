@@ -65,8 +65,8 @@ context is named dev, or dev-BASE, such as dev-8400, for a cluster that runs bes
 
 BASE is the value of --port. Node i serves clients at port BASE+10(i-1). Its admin HTTP port is one
 higher, its gossip port two, its Redis port four, and its port for HTTP clients five. The ports for
-Redis clients in Sentinel mode are three and six higher. Orchestrator j uses four ports, beginning
-at BASE-10j.
+Redis clients in Sentinel mode are three and six higher, and that for cluster mode seven.
+Orchestrator j uses four ports, beginning at BASE-10j.
 
 Without --data, the subcommands use the cluster of the current context, or else the cluster that was
 started last.`,

@@ -212,7 +212,8 @@ func TestDevStatusForPrograms(t *testing.T) {
     "admin_addr": "%s",
     "redis_addr": "%s",
     "http_addr": "%s",
-    "sentinel_addr": "%s"
+    "sentinel_addr": "%s",
+    "redis_cluster_addr": "%s"
   },
   {
     "name": "orch1",
@@ -224,7 +225,7 @@ func TestDevStatusForPrograms(t *testing.T) {
     "admin_addr": "%s"
   }
 ]
-`, b.address(0), b.address(1), b.address(4), b.address(5), b.address(6), b.address(-10), b.address(-9))
+`, b.address(0), b.address(1), b.address(4), b.address(5), b.address(6), b.address(7), b.address(-10), b.address(-9))
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("status (-want +got):\n%s", diff)
 	}

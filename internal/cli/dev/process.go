@@ -29,7 +29,8 @@ func (d *Commands) processCommands() []*cobra.Command {
 			Use: "status", Short: "Show the processes of the cluster",
 			Long: `Shows for every process whether it is running, paused or stopped, its process ID, and its addresses:
 CLIENT for kvctl, the Go client and gRPC; ADMIN for the console and metrics; HTTP for curl and the
-other client libraries; REDIS for Redis clients; and SENTINEL for Redis clients in Sentinel mode.`,
+other client libraries; REDIS for Redis clients; SENTINEL for Redis clients in Sentinel mode; and
+CLUSTER for Redis clients in cluster mode.`,
 			Example: "  kvctl dev status\n  kvctl dev status -o json",
 		}, func(_ context.Context, c *devcluster.Cluster, _ []string) error { return d.printStatus(c) }),
 		d.on(&cobra.Command{

@@ -51,7 +51,7 @@ func (d *Commands) printStatus(cluster *devcluster.Cluster, names ...string) err
 }
 
 func writeDevStatus(w io.Writer, status []devcluster.Status) {
-	t := display.NewTable("NAME", "ROLE", "ZONE", "STATE", ">PID", "CLIENT", "ADMIN", "HTTP", "REDIS", "SENTINEL")
+	t := display.NewTable("NAME", "ROLE", "ZONE", "STATE", ">PID", "CLIENT", "ADMIN", "HTTP", "REDIS", "SENTINEL", "CLUSTER")
 	for _, s := range status {
 		state, pid := s.State, "-"
 		if s.Removed && state == devcluster.Stopped {
@@ -68,7 +68,7 @@ func writeDevStatus(w io.Writer, status []devcluster.Status) {
 		if s.HTTPAddr != "" {
 			http = scheme + s.HTTPAddr
 		}
-		t.Add(s.Name, s.Role, cmp.Or(s.Zone, "-"), state, pid, s.ClientAddr, scheme+s.AdminAddr, http, cmp.Or(s.RedisAddr, "-"), cmp.Or(s.SentinelAddr, "-"))
+		t.Add(s.Name, s.Role, cmp.Or(s.Zone, "-"), state, pid, s.ClientAddr, scheme+s.AdminAddr, http, cmp.Or(s.RedisAddr, "-"), cmp.Or(s.SentinelAddr, "-"), cmp.Or(s.RedisClusterAddr, "-"))
 	}
 	t.Write(w)
 }

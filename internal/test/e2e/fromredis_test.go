@@ -202,7 +202,7 @@ sed -i "s/:7400/:$P/" .config/kvasir/contexts.yaml
 cd cluster/hosts/127.0.0.1
 printf 'listen: 127.0.0.1:7400\nadmin_listen: 127.0.0.1:7401\ngossip_listen: 127.0.0.1:7402\n' >> kvnode.yaml
 printf 'listen: 127.0.0.1:7390\nadmin_listen: 127.0.0.1:7391\ngossip_listen: 127.0.0.1:7392\nraft_listen: 127.0.0.1:7393\n' >> kvorch.yaml
-for port in $(seq 7390 7406); do sed -i "s/\(:\|port: \)$port\b/\1$((P+port-7400))/g; s/0\.0\.0\.0/127.0.0.1/; s|/etc/kvasir|$PWD|; s|: /var/lib/kvasir|: $HOME|" *.yaml; done
+for port in $(seq 7390 7407); do sed -i "s/\(:\|port: \)$port\b/\1$((P+port-7400))/g; s/0\.0\.0\.0/127.0.0.1/; s|/etc/kvasir|$PWD|; s|: /var/lib/kvasir|: $HOME|" *.yaml; done
 for program in kvorch kvnode; do $program --config $program.yaml 2> $program.log & done
 within kvctl put greeting hello; kvctl put greeting hello -n redis; kvctl user whoami
 token=$(grep -o 'rediss://:[^@]*' ~/prepared.log | cut -d : -f 3)

@@ -330,9 +330,9 @@ func TestAddNode(t *testing.T) {
 	}
 	base := c.Settings().Port
 	for i, want := range []Status{
-		{Name: "node1", Role: RoleData, State: Running, Zone: "z1", ClientAddr: address(base), AdminAddr: address(base + 1), RedisAddr: address(base + 4), HTTPAddr: address(base + 5), SentinelAddr: address(base + 6)},
-		{Name: "node2", Role: RoleData, State: Running, Zone: "z1", ClientAddr: address(base + 10), AdminAddr: address(base + 11), RedisAddr: address(base + 14), HTTPAddr: address(base + 15), SentinelAddr: address(base + 16)},
-		{Name: "node3", Role: RoleData, State: Running, Zone: "attic", ClientAddr: address(base + 20), AdminAddr: address(base + 21), RedisAddr: address(base + 24), HTTPAddr: address(base + 25), SentinelAddr: address(base + 26)},
+		{Name: "node1", Role: RoleData, State: Running, Zone: "z1", ClientAddr: address(base), AdminAddr: address(base + 1), RedisAddr: address(base + 4), HTTPAddr: address(base + 5), SentinelAddr: address(base + 6), RedisClusterAddr: address(base + 7)},
+		{Name: "node2", Role: RoleData, State: Running, Zone: "z1", ClientAddr: address(base + 10), AdminAddr: address(base + 11), RedisAddr: address(base + 14), HTTPAddr: address(base + 15), SentinelAddr: address(base + 16), RedisClusterAddr: address(base + 17)},
+		{Name: "node3", Role: RoleData, State: Running, Zone: "attic", ClientAddr: address(base + 20), AdminAddr: address(base + 21), RedisAddr: address(base + 24), HTTPAddr: address(base + 25), SentinelAddr: address(base + 26), RedisClusterAddr: address(base + 27)},
 		{Name: "orch1", Role: RoleOrchestrator, State: Running, ClientAddr: address(base - 10), AdminAddr: address(base - 9)},
 	} {
 		got := status[i]

@@ -32,6 +32,7 @@ type nodeConfig struct {
 	RedisListen   string   `yaml:"redis_listen,omitempty"`
 	SentinelPort  int      `yaml:"redis_sentinel_port,omitempty"`
 	ReplicaPort   int      `yaml:"redis_replica_port,omitempty"`
+	ClusterListen string   `yaml:"redis_cluster_listen,omitempty"`
 	HTTPListen    string   `yaml:"http_listen,omitempty"`
 	// Advertise and AdminAdvertise are the addresses for others, if the node listens at different ones.
 	Advertise      string  `yaml:"advertise,omitempty"`
@@ -183,7 +184,7 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 	c := nodeConfig{
 		Name: m.Name, Zone: m.Zone, Region: st.Settings.regionOf(m), Role: role, DataDir: dataDir(dir, m.Name), Orchestrators: orchestrators,
 		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.gatewayAddr(redisPort), HTTPListen: m.gatewayAddr(httpPort),
-		SentinelPort: m.gatewayPort(sentinelPort), ReplicaPort: m.gatewayPort(replicaPort),
+		SentinelPort: m.gatewayPort(sentinelPort), ReplicaPort: m.gatewayPort(replicaPort), ClusterListen: m.gatewayAddr(clusterPort),
 		CPULimit: st.Settings.allowance(runtime.NumCPU()), TLS: s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
 	}
 	if s.insecure {
@@ -192,6 +193,7 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 		c.Listen, c.Advertise = net.JoinHostPort(at, strconv.Itoa(m.Port)), c.Listen
 		c.AdminListen, c.AdminAdvertise = net.JoinHostPort(at, strconv.Itoa(m.Port+1)), c.AdminListen
 		c.RedisListen = net.JoinHostPort(at, strconv.Itoa(m.Port+redisPort)) // containers have low ports
+		c.ClusterListen = net.JoinHostPort(at, strconv.Itoa(m.Port+clusterPort))
 		c.HTTPListen = net.JoinHostPort(at, strconv.Itoa(m.Port+httpPort))
 	}
 	return c

@@ -77,6 +77,8 @@ type Status struct {
 	HTTPAddr  string `json:"http_addr,omitempty"`
 	// SentinelAddr is the one for Redis clients in Sentinel mode.
 	SentinelAddr string `json:"sentinel_addr,omitempty"`
+	// RedisClusterAddr is the one for Redis clients in cluster mode.
+	RedisClusterAddr string `json:"redis_cluster_addr,omitempty"`
 	// Secure is set if the ports have TLS.
 	Secure bool `json:"secure,omitempty"`
 	// Removed is set if the cluster has removed the node. It is then no longer started with the others.
@@ -250,7 +252,7 @@ func (c *Cluster) Status() ([]Status, error) {
 		s := Status{
 			Name: p.Name, Role: p.Role, State: p.state(), PID: p.PID, Zone: p.Zone,
 			ClientAddr: p.clientAddr(), AdminAddr: p.adminAddr(), RedisAddr: p.gatewayAddr(redisPort), HTTPAddr: p.gatewayAddr(httpPort),
-			SentinelAddr: p.gatewayAddr(sentinelPort), Secure: st.Settings.Secure, Removed: p.Removed,
+			SentinelAddr: p.gatewayAddr(sentinelPort), RedisClusterAddr: p.gatewayAddr(clusterPort), Secure: st.Settings.Secure, Removed: p.Removed,
 		}
 		if s.State == Stopped {
 			s.PID = 0

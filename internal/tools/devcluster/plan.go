@@ -176,9 +176,10 @@ const portsPerNode = 3
 const (
 	redisPort = 4
 	httpPort  = 5
-	// A node also starts if another program has one of these two ports, so they are not among its listeners.
+	// A node also starts if another program has one of these three ports, so they are not among its listeners.
 	sentinelPort = 6
 	replicaPort  = 3
+	clusterPort  = 7
 )
 
 func (m member) clientAddr() string { return address(m.Port) }

@@ -126,6 +126,7 @@ gossip_listen: 127.0.0.1:7412
 redis_listen: 127.0.0.1:7414
 redis_sentinel_port: 7416
 redis_replica_port: 7413
+redis_cluster_listen: 127.0.0.1:7417
 http_listen: 127.0.0.1:7415
 `,
 		"orch1": `name: orch1

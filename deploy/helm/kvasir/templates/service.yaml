@@ -11,6 +11,7 @@ spec:
     - {name: redis, port: 7404, appProtocol: tcp}
     - {name: http, port: 7405{{ if .Values.tls.enabled }}, appProtocol: tcp{{ end }}}
     - {name: redis-sentinel, port: 7406, appProtocol: tcp}
+    - {name: redis-cluster, port: 7407, appProtocol: tcp}
 {{- with .Values.externalService.type }}
 {{- if and (or $.Values.networkPolicy.enabled (not $.Values.tls.enabled)) (not $.Values.networkPolicy.from) }}
 {{- fail "the NetworkPolicy would keep the clients of externalService out: name them in networkPolicy.from" }}
@@ -44,6 +45,6 @@ spec:
     - from: [{podSelector: {}}]
     {{- with .Values.networkPolicy.from }}
     - from: {{ toJson . }}
-      ports: [{port: grpc}, {port: admin}, {port: redis}, {port: http}, {port: redis-sentinel}, {port: redis-replica}]
+      ports: [{port: grpc}, {port: admin}, {port: redis}, {port: http}, {port: redis-sentinel}, {port: redis-replica}, {port: redis-cluster}]
     {{- end }}
 {{- end }}

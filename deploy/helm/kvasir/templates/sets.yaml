@@ -153,9 +153,9 @@ spec:
             - {name: KVNODE_ADMIN_ADVERTISE, value: "{{ $host }}:7401"}
             - {name: KVNODE_GOSSIP_ADVERTISE, value: "{{ $host }}:7402"}
             # Not in the file, where an older image would refuse them.
-            {{- range $key, $number := dict "redis_sentinel_port" 7406 "redis_replica_port" 7403 }}
+            {{- range $key, $value := dict "redis_sentinel_port" 7406 "redis_replica_port" 7403 "redis_cluster_listen" "0.0.0.0:7407" }}
             {{- if not (hasKey $set.settings $key) }}
-            - {name: KVNODE_{{ upper $key }}, value: {{ quote $number }}}
+            - {name: KVNODE_{{ upper $key }}, value: {{ quote $value }}}
             {{- end }}
             {{- end }}
             {{- if $zones }}
@@ -186,6 +186,7 @@ spec:
             - {name: http, containerPort: 7405}
             - {name: redis-sentinel, containerPort: 7406}
             - {name: redis-replica, containerPort: 7403}
+            - {name: redis-cluster, containerPort: 7407}
             {{- end }}
           resources:
             requests: {cpu: {{ quote $set.cpu }}, memory: {{ $set.memory }}}
