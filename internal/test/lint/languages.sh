@@ -29,10 +29,11 @@ fi
 
 jobs=internal/test/bench/peers/testdata
 sentinel=internal/test/sentinelmode/testdata
+cluster=internal/test/clustermode/testdata
 rubocop --cache false --disable-pending-cops --format emacs $jobs/*.rb $sentinel/*.rb
-phpcs --standard=PSR12 $jobs/*.php $sentinel/*.php
+phpcs --standard=PSR12 $jobs/*.php $sentinel/*.php $cluster/*.php
 
-flake8 --max-line-length 150 client/python internal/gateway/httpkv/testdata $jobs/*.py $sentinel/*.py
+flake8 --max-line-length 150 client/python internal/gateway/httpkv/testdata $jobs/*.py $sentinel/*.py $cluster/*.py
 mypy --strict --python-version 3.9 --cache-dir /dev/null --no-error-summary client/python internal/gateway/httpkv/testdata
 
 javac -Xlint:all -Werror --release 17 -J-XX:TieredStopAtLevel=1 -d "$out" client/java/*.java
