@@ -42,6 +42,7 @@ var pages = map[string]string{
 	"docs/use/collections.md":        "kvctl dev --nodes 1 --detach",
 	"docs/use/redis-functions.md":    "kvctl dev --nodes 1 --detach",
 	"docs/use/redis.md":              "",
+	"docs/use/redis-cluster.md":      "",
 	"docs/use/redis-sentinel.md":     "",
 	"docs/start/regions.md":          `sleep() { [ $SECONDS -lt 300 ]; command sleep "$1"; }`,
 	"docs/use/reports.md":            "kvctl dev --nodes 1 --detach; kvctl namespace create bank; kvctl namespace create orders --reporting degrade; for n in bank orders; do kvctl put 2026/1 '{\"country\":\"Peru\",\"total\":1200,\"balance\":5}' -n $n; done",
