@@ -176,7 +176,8 @@ type Outcome struct {
 	// Lock is the one by which the change is blocked, at LockedKey.
 	Lock      *record.Lock
 	LockedKey []byte
-	// Secondaries are the other keys of the transaction, if this is its primary key and has its lock or commit record.
+	// Secondaries are the other keys of the transaction, if this is its primary key and has its lock or commit record. If a shard
+	// has declined a program, they have the key of another shard that the program needs.
 	Secondaries [][]byte
 }
 

@@ -65,7 +65,9 @@ type Round struct {
 	// locked is set while a large program has the partition, and holder while a transaction has.
 	locked bool
 	holder *Holder
-	err    error
+	// foreign is the key of another shard that the current change has asked for, or nil.
+	foreign []byte
+	err     error
 }
 
 // Source reads stored rows.
@@ -187,6 +189,10 @@ func (r *Round) execute(c *caspaxos.Change, version record.Version) caspaxos.Out
 	if !r.Cleared {
 		r.noteClearing(c, version)
 	}
+	if o.Verdict == caspaxos.Declined && r.foreign != nil {
+		o.Secondaries = [][]byte{r.foreign}
+	}
+	r.foreign = nil
 	for _, row := range r.touched {
 		if row.Changed() {
 			size := len(row.carried.Key) + record.MaxHeaderLen + row.SizeBytes()
@@ -209,6 +215,9 @@ func (r *Round) stateFrom(from Source, key []byte) *caspaxos.State {
 			return r.head
 		}
 		if p, shared := r.Rule.Of(key); !shared || !bytes.Equal(p, ofReserved(r.HeadKey)) {
+			if r.Rule.Shards() > 0 {
+				r.foreign = bytes.Clone(key)
+			}
 			return nil
 		}
 		if row = r.load(from, bytes.Clone(key)); r.err != nil {

@@ -37,6 +37,24 @@ func TestCommandsAcrossShards(t *testing.T) {
 	other.plays("dbsize = 12004", "get k11999 = 11999", "flushdb = OK", "set k1 new = OK", "mget k1 k2 = [new <nil>]", "keys * = [k1]", "select 2 = OK", "dbsize = 3")
 }
 
+func TestCommandsWithinOneShardLockNothing(t *testing.T) {
+	t.Parallel()
+	c := redisServerWith(t, 1, eightShards)
+	r := dial(t, c.gateways[0])
+	r.plays("mset {a}1 1 {a}2 2 = OK", "eval return(redis.call('incr','b')) 0 = 1", "eval return(redis.call('incr','{a}1')) 1 a = 2",
+		"mget b {a}1 c = [1 2 <nil>]", "blpop d e f 0.01 = <nil>")
+	r.do("randomkey")
+	r.do("info", "keyspace")
+	const transactions = "kvasir_conditional_cross_shard_batch_size_count"
+	if n := c.metric(t, transactions); n != 0 {
+		t.Errorf("there were %d transactions across shards, want none", n)
+	}
+	r.plays("mset a 1 b 2 = OK")
+	if n := c.metric(t, transactions); n != 1 {
+		t.Errorf("after an MSET there were %d transactions across shards, want 1", n)
+	}
+}
+
 func TestAPopAcrossShardsPrefersItsFirstKey(t *testing.T) {
 	t.Parallel()
 	c := redisServerWith(t, 3, eightShards)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -131,16 +132,18 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	if program, err = c.shortened(ctx, ns, register, program); err != nil {
 		return nil, nil, err
 	}
-	keys = topology.Convert(keys, bytes.Clone)
+	route := programRoute{register, topology.Convert(keys, bytes.Clone), crosses}
 	var change *keyChange
-	try := func(crosses bool) {
+	for {
 		r.extend()
-		change = &keyChange{program: program, keys: keys, crosses: crosses, Change: caspaxos.Change{Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()}}}
-		d, err = c.awaitPatiently(r, ns, register, change)
-	}
-	try(crosses)
-	if err == nil && d.Verdict == caspaxos.Declined && mayCross && !crosses { // it may have used a key of another shard
-		try(true)
+		change = &keyChange{program: program, keys: route.keys, crosses: route.crosses, Change: caspaxos.Change{
+			Verb: caspaxos.Run, ReadOnly: readOnly, Transaction: record.Transaction{ID: rand.Uint64()},
+		}}
+		d, err = c.awaitPatiently(r, ns, route.home, change)
+		if err != nil || d.Verdict != caspaxos.Declined || !mayCross || route.crosses {
+			break
+		}
+		route = route.after(ns, d.Secondaries, isAttachment(program))
 	}
 	if err == nil {
 		err = c.refusal(d, ns, "write")
@@ -149,7 +152,7 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 	}
 	c.rounds.requests.WithLabelValues(outcomeLabel(err)).Inc()
 	if err == nil && isAttachment(d.Reply) {
-		if d.Reply, err = c.newRowStore(ctx, ns, register).detached(d.Reply); err != nil {
+		if d.Reply, err = c.newRowStore(ctx, ns, route.home).detached(d.Reply); err != nil {
 			err = kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "the command has run, but its reply cannot be fetched (%v): read the keys", err)
 		}
 	}
@@ -160,6 +163,22 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 		return nil, nil, kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "an earlier attempt has run, but its reply is no longer known: read the keys")
 	}
 	return d.Reply, d.receipt, nil
+}
+
+// programRoute says where a program is sent: to the round of its home, or to the coordinator of transactions across shards.
+type programRoute struct {
+	home    []byte
+	keys    [][]byte
+	crosses bool
+}
+
+// after returns the route of a program that a shard has declined, perhaps because it lacks a key. A script without declared keys first tries
+// the shard of that key, unless it is attached to its home.
+func (route programRoute) after(ns *topology.Namespace, lacked [][]byte, isAttached bool) programRoute {
+	if len(route.keys) == 0 && len(lacked) > 0 && !isAttached {
+		return programRoute{home: ns.RegisterOf(lacked[0]), keys: lacked}
+	}
+	return programRoute{home: route.home, keys: slices.Concat(route.keys, lacked), crosses: true}
 }
 
 // errAborted is how the metrics count a program that was ended without an effect. Its client learns why from the reply.
