@@ -30,6 +30,7 @@ const (
 	Snapshots   Feature = "snapshots"
 	Flushes     Feature = "flushes"
 	Fields      Feature = "fields"
+	Shards      Feature = "shards"
 )
 
 // entry is a feature in the draw.
@@ -65,6 +66,7 @@ func entries() []entry {
 		{feature: Snapshots, percent: 60, operate: (*run).readWholeStates, every: 5 * time.Second},
 		{feature: Flushes, percent: 35},
 		{feature: Fields, percent: 35},
+		{feature: Shards, percent: 35},
 	}
 }
 

@@ -42,6 +42,7 @@ type linear struct {
 	counted atomic.Int64
 	// hoardDone and hoardAsked count the turns of the hoard that have taken effect, and those that may have.
 	hoardDone, hoardAsked atomic.Int64
+	inboxes               inboxes
 	mu                    struct {
 		sync.Mutex
 		histories map[string][]porcupine.Operation // by key
@@ -69,7 +70,7 @@ func (r *run) startLinear() *linear {
 		settings.FeedMs = new(uint64(linearFeed.Milliseconds()))
 	}
 	if r.cfg.partitioned() {
-		settings.Partition = new("tag")
+		settings.Partition = new(r.cfg.linearRule())
 	}
 	var err error
 	for range 5 { // a process may be about to answer
@@ -130,6 +131,9 @@ func (r *run) startLinear() *linear {
 	}
 	for i := 0; i < trails && r.cfg.feeds(); i++ {
 		l.running.Go(func() { l.leaveTrail(r.w.stream(fmt.Sprint("trail", i)), i) })
+	}
+	if r.cfg.Has(Shards) {
+		l.startShardClients()
 	}
 	for i := range redisClients {
 		l.running.Go(func() { l.useRedis(r.w.stream(fmt.Sprint("Redis", i))) })
@@ -325,6 +329,9 @@ func (l *linear) told(key string, a linearAnswer, v *kvv1.Version) {
 func (l *linear) last() {
 	rng := rand.New(rand.NewPCG(l.r.cfg.Seed, 0x1a57))
 	l.stop.Store(false)
+	if l.r.cfg.Has(Shards) {
+		l.drainInboxes(rng)
+	}
 	for i := range linearKeys {
 		for range 5 {
 			if a := l.do(rng, l.r.linearNodes()[:1], linearKey(i), linearWrite{verb: "get"}); a.verdict == "done" {

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -45,22 +46,30 @@ end
 return found`
 )
 
-func hoardKeys() (keys []string) {
+// inHoard returns a key or a script of the hoard. In a run with shards it removes the tags, so that the hoard is spread over all shards.
+func (c RunConfig) inHoard(text string) string {
+	if c.Has(Shards) {
+		return strings.ReplaceAll(text, "{hoard}", "(hoard)")
+	}
+	return text
+}
+
+func (c RunConfig) hoardKeys() (keys []string) {
 	for i := range hoardAccounts {
-		keys = append(keys, fmt.Sprintf("account%02d{hoard}", i))
+		keys = append(keys, c.inHoard(fmt.Sprintf("account%02d{hoard}", i)))
 	}
 	return keys
 }
 
-func evalInHoard(script string, args ...string) []string {
-	return slices.Concat([]string{"eval", script, fmt.Sprint(hoardAccounts)}, hoardKeys(), args)
+func (c RunConfig) evalInHoard(script string, args ...string) []string {
+	return slices.Concat([]string{"eval", c.inHoard(script), fmt.Sprint(hoardAccounts)}, c.hoardKeys(), args)
 }
 
 // turnHoard runs the script of the hoard, and checks that this has taken effect at most once. A long reply makes it large for any seed, and a
 // value of that length parts its accounts into two segments.
 func (c *redisClient) turnHoard(replyBytes int) {
 	c.hoardAsked.Add(1)
-	if reply, uncertain := c.send(evalInHoard(hoardScript, fmt.Sprint(replyBytes))); reply != "" {
+	if reply, uncertain := c.send(c.r.cfg.evalInHoard(hoardScript, fmt.Sprint(replyBytes))); reply != "" {
 		c.hoardDone.Add(1)
 		c.count("RESP large script")
 	} else if !uncertain {
@@ -71,7 +80,7 @@ func (c *redisClient) turnHoard(replyBytes int) {
 
 func (c *redisClient) auditHoard() {
 	least := int(c.hoardDone.Load())
-	reply, _ := c.send(evalInHoard(hoardAudit))
+	reply, _ := c.send(c.r.cfg.evalInHoard(hoardAudit))
 	found := slices.Compact(numbers(reply))
 	if most := int(c.hoardAsked.Load()); reply != "" && (len(found) != 1 || found[0] < least || found[0] > most) {
 		c.r.history.violate(invariant.Serializable, "after %d to %d turns, the hoard has %v", least, most, found)
@@ -80,7 +89,7 @@ func (c *redisClient) auditHoard() {
 
 // sumHoard reads the accounts without a round, if the partition allows that.
 func (c *redisClient) sumHoard() {
-	reply, _ := c.send(append([]string{"mget"}, hoardKeys()...))
+	reply, _ := c.send(append([]string{"mget"}, c.r.cfg.hoardKeys()...))
 	sum := 0
 	for _, n := range numbers(reply) {
 		sum += n
@@ -97,7 +106,7 @@ func (l *linear) scanHoard() {
 	for range 8 {
 		found, err := collect(c.Scan(context.Background(), client.Range{Prefix: []byte("account")}), func() {})
 		sum := 0
-		for _, key := range hoardKeys() {
+		for _, key := range l.r.cfg.hoardKeys() {
 			balance, _ := strconv.Atoi(found[key])
 			sum += balance
 		}
@@ -107,14 +116,18 @@ func (l *linear) scanHoard() {
 	}
 }
 
-// killLarge kills the proposer of the hoard at some point of a large program.
+// killLarge kills a proposer of the hoard at some point of a large program.
 func (f *faults) killLarge(rng *rand.Rand) {
 	t := f.r.present()
 	if t == nil || !f.r.cfg.partitioned() {
 		return
 	}
 	ns := t.Namespace(linearSpace)
-	name := t.NodeName(t.Slots(t.VnodeOf(ns, []byte(hoardTurns)), ns.N)[0].Read)
+	key := []byte(hoardTurns)
+	if ns.IsSharded() {
+		key = oneOf(rng, partition.HeadKey(nil), oneOf(rng, ns.Partition.Heads()...)) // the proposer of the first shard coordinates
+	}
+	name := t.NodeName(t.Proposers(ns, key)[0].Read)
 	for tries := 0; ; tries++ {
 		claimed := f.claim(rng)
 		if claimed == name && name != "" {
@@ -163,14 +176,14 @@ func (s storedPages) Page(key []byte) []byte {
 
 func (storedPages) SetPage(key, page []byte) {}
 
-// leftByPrograms describes a lock, a segment of a redo log, or a page that no collection uses, among the encoded rows of a namespace with
+// leftByPrograms describes a lock of either kind, a segment of a redo log, or a page that no collection uses, among the encoded rows of a namespace with
 // heads. It returns "" if there is none.
 func leftByPrograms(rule partition.Rule, encoded map[string][]byte) (left string) {
 	s := storedPages{map[string][]byte{}, map[string][]byte{}}
 	start, end := partition.SegmentRange()
 	for key, raw := range encoded {
 		if rec, _ := record.Decode(raw); rec.IsLive(time.Now().UnixMilli()) {
-			if s.rows[key] = rec.Payload; partition.IsPage([]byte(key)) || partition.IsLock([]byte(key)) || key >= string(start) && key < string(end) {
+			if s.rows[key] = rec.Payload; partition.IsPage([]byte(key)) || partition.IsAnyLock([]byte(key)) || key >= string(start) && key < string(end) {
 				s.unread[key] = rec.Payload
 			}
 		}

@@ -16,8 +16,17 @@ import (
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
-// partitioned reports whether the conditional namespace of a run has the partition rule tag. Its keys have their tags in all runs.
-func (c RunConfig) partitioned() bool { return c.Seed%2 == 1 }
+// partitioned reports whether the conditional namespace of a run has a partition rule. Its keys have their tags in all runs.
+func (c RunConfig) partitioned() bool { return c.Seed%2 == 1 || c.Has(Shards) }
+
+// linearRule returns that rule.
+// REQUIRES: c.partitioned().
+func (c RunConfig) linearRule() string {
+	if c.Has(Shards) {
+		return oneOf(streamOf(c.Seed, "number of shards"), shardedRules...)
+	}
+	return "tag"
+}
 
 // partitionRule returns the rule of an ordinary namespace, or nil. In a fifth of the runs, the scans of one stay within partitions.
 func (c RunConfig) partitionRule(s Space) *string {
@@ -29,9 +38,13 @@ func (c RunConfig) partitionRule(s Space) *string {
 
 var tagRule, _ = partition.Parse("tag")
 
-// groupAt returns the name of the group of a time. Every other group is split: its last key is in another partition.
-func groupAt(t time.Time) string {
+// groupAt returns the name of the group of a time. Every other group is split: its last key is in another partition. In a run with shards,
+// the keys of most groups have no tag.
+func (c RunConfig) groupAt(t time.Time) string {
 	n := t.Unix() / int64(groupLasts.Seconds())
+	if c.Has(Shards) && n%3 > 0 {
+		return fmt.Sprintf("spread%d.", n)
+	}
 	return fmt.Sprintf("%s{%d}", [...]string{"group", "split"}[n%2], n)
 }
 

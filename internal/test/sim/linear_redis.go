@@ -102,6 +102,9 @@ func (l *linear) useRedis(rng *rand.Rand) {
 	if l.r.cfg.partitioned() {
 		steps = append(steps, c.turnWheel, c.shuttle, func() { c.turnHoard(0) })
 	}
+	if l.r.cfg.Has(Shards) {
+		steps = append(steps, c.transferUndeclared, c.transferWatched, c.auditUndeclared)
+	}
 	for !l.stop.Load() {
 		time.Sleep(time.Duration(rng.ExpFloat64() * float64(time.Second)))
 		oneOf(rng, steps...)()
@@ -118,8 +121,11 @@ func (c *redisClient) transfer() {
 	}
 }
 
-func (c *redisClient) auditAccounts() {
-	words, sum := []string{"mget"}, 0
+func (c *redisClient) auditAccounts() { c.sumAccounts("mget") }
+
+// sumAccounts checks the reply to a command, which gets the accounts as its last arguments.
+func (c *redisClient) sumAccounts(words ...string) {
+	sum := 0
 	for _, key := range accounts() {
 		words = append(words, string(key))
 	}
@@ -128,7 +134,7 @@ func (c *redisClient) auditAccounts() {
 		sum += n
 	}
 	if sum != 0 {
-		c.r.history.violate(invariant.Serializable, "MGET shows the accounts %v, whose sum is not 0", numbers(reply))
+		c.r.history.violate(invariant.Serializable, "%s shows the accounts %v, whose sum is not 0", words[0], numbers(reply))
 	}
 }
 

@@ -43,7 +43,7 @@ func (l *linear) readSnapshots(rng *rand.Rand) {
 		// The requests of a beat are then in all their phases.
 		time.Sleep(time.Until(time.Now().Truncate(groupBeat).Add(groupBeat)) + time.Duration(rng.ExpFloat64()*float64(10*time.Millisecond)))
 		ctx, cancel := context.WithTimeout(context.Background(), snapshotTimeout)
-		group, op := groupAt(time.Now()), porcupine.Operation{Call: l.events.Add(1)}
+		group, op := l.r.cfg.groupAt(time.Now()), porcupine.Operation{Call: l.events.Add(1)}
 		how, found, err := oneOf(rng, ways...)(ctx, group, func() { op.Return = l.events.Add(1) })
 		cancel()
 		if err != nil {

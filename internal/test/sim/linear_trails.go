@@ -50,7 +50,7 @@ func skippedWrite(copy map[string]client.Change, c client.Change) string {
 }
 
 // tornTransaction describes a transaction of the trails, the bank or the hoard of which a copy has a part, or returns "".
-func tornTransaction(copy map[string]client.Change) string {
+func (c RunConfig) tornTransaction(copy map[string]client.Change) string {
 	describe := func(keys []string) (text string) {
 		for _, key := range keys {
 			text += fmt.Sprintf(" %s=%s (%s)", key, copy[key].Value, copy[key].Version)
@@ -62,7 +62,7 @@ func tornTransaction(copy map[string]client.Change) string {
 			return describe(keys)
 		}
 	}
-	for _, keys := range [][]string{topology.Convert(accounts(), func(key []byte) string { return string(key) }), hoardKeys()} {
+	for _, keys := range [][]string{topology.Convert(accounts(), func(key []byte) string { return string(key) }), c.hoardKeys()} {
 		sum := int64(0)
 		for _, key := range keys {
 			sum += amount(client.Value{Value: copy[key].Value})
@@ -99,7 +99,7 @@ func (l *linear) readTrails(c *client.Client) (wrong string) {
 			return ""
 		}
 		if change.Timestamp > last {
-			wrong, last = tornTransaction(copy), change.Timestamp
+			wrong, last = l.r.cfg.tornTransaction(copy), change.Timestamp
 		}
 		if wrong += skippedWrite(copy, change); wrong != "" {
 			return wrong
@@ -109,5 +109,5 @@ func (l *linear) readTrails(c *client.Client) (wrong string) {
 		}
 	}
 	l.r.count(l.r.report.Linear, "trails read again")
-	return tornTransaction(copy)
+	return l.r.cfg.tornTransaction(copy)
 }

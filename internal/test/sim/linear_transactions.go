@@ -61,7 +61,7 @@ func (l *linear) transact(rng *rand.Rand, client string) {
 	seen := map[string]linearAnswer{}
 	for n := 0; !l.stop.Load(); n++ {
 		time.Sleep(time.Until(time.Now().Truncate(groupBeat).Add(groupBeat)) + time.Duration(rng.ExpFloat64()*float64(3*time.Millisecond)))
-		group := groupAt(time.Now())
+		group := l.r.cfg.groupAt(time.Now())
 		var q groupRequest
 		reads := rng.IntN(5) < 2
 		for _, i := range rng.Perm(groupKeys)[:[]int{1, 2, 2, 3}[rng.IntN(4)]] {

@@ -300,6 +300,18 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"redo-ends-early", "a redo log is not rolled forward to its end", "workspace", "TestLargeProgramModel"},
 	{"redo-not-noted", "a large program runs again when it is repeated", "workspace", "TestLargeProgramModel"},
 	{"stale-name-counts", "a member of a sorted set keeps its score after its range was cut off", "collection", "TestCutRanges"},
+	// These break rules of internal/core/twophase/DESIGN.md.
+	{"shard-lock-ignored", "a round serves other requests while its shard is locked", "twophase", "TestModel"},
+	{"partition-lock-ignored", "a read does not wait for a locked shard", "sim", "TestAReadWaitsForALockedShard"},
+	{"secondaries-locked-first", "a transaction locks its primary last", "twophase", "TestModel"},
+	{"commit-under-lost-lock", "a transaction commits although it has lost its lock, and got it again", "twophase", "TestModel"},
+	{"writes-applied-twice", "a secondary applies its writes again after a late Lock", "twophase", "TestModel"},
+	{"primary-unlocked-early", "the commit unlocks the primary", "twophase", "TestModel"},
+	{"secondary-unlocked-alone", "a secondary is unlocked without asking the primary", "twophase", "TestModel"},
+	{"batch-not-noted", "a program across shards runs again when it is repeated", "twophase", "TestModel"},
+	{"shard-lock-not-logged", "the watermark passes a locked shard", "sim", "TestAWatchWaitsForALockedSecondary"},
+	{"snapshot-without-decision", "a snapshot lacks the writes that a secondary has not got yet", "sim", "TestASnapshotHasTheWritesOfALockedSecondary"},
+	{"lock-waits-long", "a transaction keeps its shards locked while it waits for a further one", "sim", "TestATransactionThatWaitsForAShardFreesItsOthers"},
 	// These break rules of internal/core/partition/CLEARING.md.
 	{"carried-tombstones-ignored", "a flush counts only once its range tombstones are stored", "partition", "TestRangeTombstonesCountWhileOnlyTheHeadHasThem"},
 	{"range-tombstones-forgotten", "a replica forgets a flush at a restart", "storage", "TestRangeTombstonesHideRowsAfterARestart"},

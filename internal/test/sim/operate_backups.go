@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 )
 
@@ -32,6 +33,16 @@ func (s *savedPoint) isOneState() bool { return s.isMoment() || s.kind.Condition
 
 func (s *savedPoint) records() iter.Seq2[backup.Record, error] {
 	return s.repository.RecordsAt(context.Background(), s.point, nil)
+}
+
+// recordsFor returns the records as kvctl restores them into a namespace with a partition rule.
+func (s *savedPoint) recordsFor(rule string) iter.Seq2[backup.Record, error] {
+	if !s.kind.HasHeads() {
+		return s.records()
+	}
+	to := backup.Kind{Conditional: true}
+	to.Rule, _ = partition.Parse(rule) // kvctl has accepted it
+	return backup.WithPages(func([]byte) iter.Seq2[backup.Record, error] { return s.records() }, nil, to)
 }
 
 // backUpTenant makes a backup of a tenant, and judges it. It may go on to archive the changes, and judge one of their moments.
@@ -130,7 +141,11 @@ func (r *run) restoreTenant(rng *rand.Rand) {
 	}
 	at := oneOf(rng, r.sites...)
 	name := fmt.Sprintf("%s-at-%d", saved.name, saved.point.At.UnixMilli())
-	flags := "--n 3 --partition " + saved.kind.Partition.String()
+	rule := saved.kind.Partition.String()
+	if saved.kind.IsKeyspace() {
+		rule = r.mostlySharded(rng, "none")
+	}
+	flags := "--n 3 --partition " + rule
 	if saved.kind.Conditional {
 		flags += " --conditional"
 	}
@@ -139,7 +154,7 @@ func (r *run) restoreTenant(rng *rand.Rand) {
 	}
 	end := r.timeline.begin(Restores)
 	restored := r.await(func() string {
-		if err := backup.Restore(context.Background(), at.client, saved.records(), name, &backup.Progress{}, nil); err != nil {
+		if err := backup.Restore(context.Background(), at.client, saved.recordsFor(rule), name, &backup.Progress{}, nil); err != nil {
 			return fmt.Sprintf("%s cannot be restored in %s: %v", name, at.name, err)
 		}
 		return ""

@@ -25,7 +25,7 @@ func isConverted(t *topology.Topology, name string) bool {
 func (r *run) convert(rng *rand.Rand) {
 	t := r.tenants.pick(rng, shop, oneOf(rng, shop, cache, scratch))
 	at, before := t.primary.Load(), t.namespace()
-	rule := oneOf(rng, partitionRules...)
+	rule := r.mostlySharded(rng, oneOf(rng, partitionRules...))
 	if !before.Conditional && rng.IntN(3) == 0 {
 		rule = "key" // only this copy is made by joins
 	}

@@ -45,6 +45,7 @@ var tracks = []track{
 	{name: "lost-replies", every: 8 * time.Second, fault: (*faults).loseReply},
 	{name: "undecided-rounds", every: 25 * time.Second, fault: (*faults).undecidedRounds},
 	{name: "broken-chains", every: 20 * time.Second, fault: (*faults).breakChain},
+	{name: "late-steps", every: 15 * time.Second, fault: (*faults).lateSteps},
 	{name: "latencies", every: 25 * time.Second, fault: onNode((*faults).slow)},
 	{name: "links", every: 30 * time.Second, fault: (*faults).slowLinks},
 	{name: "slow-disks", every: 25 * time.Second, fault: onNode((*faults).slowDisk)},

@@ -169,6 +169,21 @@ func (f *faults) disturbMessages(rng *rand.Rand) {
 	pause(rng, 15)
 }
 
+// lateSteps makes the steps of transactions across shards arrive twice or late. Their programs are passed on in the same way, so a
+// second node may coordinate while the first one still does.
+func (f *faults) lateSteps(rng *rand.Rand) {
+	if !f.r.cfg.Has(Shards) {
+		return
+	}
+	fault := messageFault{
+		kind: proposals, mishap: oneOf(rng, lostReply, delayedCall, overtakenCall, overtakenCall), percent: oneOf(rng, 10, 30),
+		delay: oneOf(rng, 10*time.Millisecond, 100*time.Millisecond, 2*time.Second),
+	}
+	f.note("steps "+string(fault.mishap), "%d%%, by up to %s", fault.percent, fault.delay)
+	defer f.messages.add(fault)()
+	pause(rng, 10)
+}
+
 // undecidedRounds leaves Paxos rounds on minorities, and their hints waiting, while watches lack the log of one node.
 func (f *faults) undecidedRounds(rng *rand.Rand) {
 	hidden, percent := f.anyMember(rng), oneOf(rng, 50, 80, 100)

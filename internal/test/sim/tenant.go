@@ -65,6 +65,17 @@ func isTenant(namespace string) bool { return tenantName.MatchString(namespace) 
 // partitionRules are those of tenants. A tenant's keys have the form {GROUP}/NAME, so tag and the prefix give the same partitions.
 var partitionRules = []string{"key", "none", "none", "none", "tag", "tag", "prefix:/:1"}
 
+// shardedRules take the place of most other rules in a run with shards.
+var shardedRules = []string{"shards:2", "shards:3", "shards:8"}
+
+// mostlySharded returns the rule that was drawn for a conditional namespace. In a run with shards, it mostly returns a sharded one instead.
+func (r *run) mostlySharded(rng *rand.Rand, rule string) string {
+	if r.cfg.Has(Shards) && rng.IntN(3) > 0 {
+		return oneOf(rng, shardedRules...)
+	}
+	return rule
+}
+
 // cacheBytes is less than the clients of a tenant write.
 const cacheBytes = 120_000
 
@@ -106,12 +117,14 @@ func (r *run) openTenant(rng *rand.Rand, p purpose) bool {
 	t := &tenant{r: r, name: fmt.Sprint(p, len(r.tenants.list())+1), purpose: p, protocols: drawProtocols(rng), hasLists: p == shop && rng.IntN(4) > 0}
 	t.ledger = newLedger(r.checker.Slack, p == cache)
 	t.primary.Store(r.home())
-	flags := "--n 3 --partition " + oneOf(rng, partitionRules...)
-	if p != mail && rng.IntN(5) < 2 {
-		flags += " --conditional"
-	}
+	rule := oneOf(rng, partitionRules...)
+	conditional := p != mail && (rng.IntN(5) < 2 || (r.cfg.Has(Shards) && rng.IntN(3) > 0))
 	if p == scratch && rng.IntN(4) > 0 {
-		flags = "--n 3 --partition none --conditional"
+		rule, conditional = "none", true
+	}
+	flags := "--n 3 --partition " + rule
+	if conditional {
+		flags = "--n 3 --conditional --partition " + r.mostlySharded(rng, rule)
 	}
 	hasFeed := p == mail || rng.IntN(3) > 0
 	if hasFeed {

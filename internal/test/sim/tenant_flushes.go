@@ -46,7 +46,7 @@ func (p *respProtocol) flush(at *site, command string) result {
 	before := p.t.namespace()
 	mayChangeKind := isConverted(at.topology(), p.t.name)
 	_, r := p.do(at, []string{command})
-	r.byScan = !before.IsOnePartition() || mayChangeKind || p.t.namespace().ID != before.ID
+	r.byScan = !before.IsKeyspace() || mayChangeKind || p.t.namespace().ID != before.ID
 	if r.outcome == Failed {
 		r.outcome, r.fenced = Unknown, true
 	}
@@ -57,7 +57,7 @@ func (p *respProtocol) flush(at *site, command string) result {
 func (t *tenant) startCounter(rng *rand.Rand) {
 	p := &respProtocol{t: t, namespace: t.name, rng: rng}
 	t.startClient("counter", rng, nil, thinkTime{time.Second, time.Second, topology.Closing}, func(at *site) bool {
-		if !t.namespace().IsOnePartition() {
+		if !t.namespace().IsKeyspace() {
 			return true
 		}
 		if rng.IntN(8) == 0 {

@@ -101,6 +101,7 @@ func (r *run) touchByTopology(t *topology.Topology) {
 		RingChanges: moves,
 		ChangesOfN:  changesN,
 		AutoScaler:  moves && r.fleet != nil && t.ClusterID == r.home().topology().ClusterID,
+		Shards:      anyNamespace(func(ns topology.Namespace) bool { return ns.IsSharded() && isTenant(ns.Name) }),
 		Reports:     anyNamespace(func(ns topology.Namespace) bool { return ns.Reporting.Copies > 0 }),
 	} {
 		if atWork {

@@ -171,7 +171,7 @@ func (c *consumer) audit(upTo uint64) {
 		return
 	}
 	c.r.count(c.r.report.Linear, "copy audited at a timestamp")
-	if torn := tornTransaction(c.copy); torn != "" {
+	if torn := c.r.cfg.tornTransaction(c.copy); torn != "" {
 		c.r.history.violate(invariant.WatchMissesNothing, "at %s %s %s", client.Version{Timestamp: upTo}, c, torn)
 	}
 }
