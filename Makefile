@@ -26,7 +26,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile compile-simulated test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto reference check-proto image compose-up compose-down test-compose test-console redis-servers test-redis test-sentinel test-cluster-mode test-redis-suite record-redis test-prometheus bench clean
+.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile compile-simulated test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto reference check-proto image compose-up compose-down test-compose test-console redis-servers test-redis test-sentinel test-cluster-mode test-applications test-redis-suite record-redis test-prometheus bench clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -61,7 +61,7 @@ check: ## Run all tests and linters, also with real processes, the previous rele
 
 release-check: export FULL_SIZE = 1
 release-check: ## Run all tests at their full size, and the long ones, one after the other: hours (needs root and Docker)
-	$(MAKE) -j 1 check check-proto race sim-replay sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-sentinel test-cluster-mode test-redis-suite test-prometheus test-shipped test-kubernetes test-packages
+	$(MAKE) -j 1 check check-proto race sim-replay sim-regions sim-mutants e2e e2e-link chaos fuzz test-compose test-redis test-sentinel test-cluster-mode test-applications test-redis-suite test-prometheus test-shipped test-kubernetes test-packages
 	$(MAKE) sim-long SEEDS=180
 
 repeat: ## Run the tests that are new or changed since BASE=HEAD, each TIMES=20 times
@@ -239,6 +239,10 @@ test-sentinel: ## Run client libraries of eight languages in Sentinel mode, with
 
 test-cluster-mode: ## Run the cluster clients of four languages and redis-cli, with an added and a killed node (LIBRARIES=pattern for some; root fetches them)
 	KVASIR_LIBRARIES='$(or $(LIBRARIES),.)' $(GO) test -tags $(TAGS) -count=1 -timeout 30m -v -run '^TestLibraries$$' ./internal/test/clustermode
+
+test-applications: ## Run Sidekiq, Celery, RQ, asynq, rspamd and Kamailio while their namespace is sharded and grows (APPLICATIONS=pattern for some)
+	@internal/test/install.sh ruby-sidekiq python3-celery python3-redis python3-rq rspamd kamailio kamailio-redis-modules
+	KVASIR_APPLICATIONS='$(or $(APPLICATIONS),.)' $(GO) test -tags $(TAGS) -count=1 -timeout 60m -v ./internal/test/applications
 
 test-redis-suite: redis-servers ## Run the tests that Redis 8 and Valkey 9 have for their data types against Kvasir (fetches them from Debian)
 	@internal/test/install.sh tcl
