@@ -16,6 +16,8 @@ import (
 	"gonum.org/v1/plot/plotter"
 	"gonum.org/v1/plot/plotutil"
 	"gonum.org/v1/plot/vg"
+
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 )
 
 // The series of the measurement of shards.
@@ -24,6 +26,9 @@ const (
 	onePartitionSeries = "Kvasir, one partition"
 	redisClusterSeries = "Redis Cluster, which does not wait for replicas"
 )
+
+// limitDelay is how long a node of Kvasir takes to notice a new limit on its CPU. Until then it would blame its network for being late.
+const limitDelay = 11 * time.Second
 
 // shardBench measures what shards gain on many nodes, and what they cost on three.
 type shardBench struct {
@@ -133,8 +138,21 @@ func (b *shardBench) point(ctx context.Context, series string, nodes int, entry 
 			return err
 		}
 	}
-	sets, gets := b.repeat(threads, b.setAt(c)), b.repeat(threads, b.getAt(c))
-	if _, err := gets(ctx); err != nil { // meanwhile clients connect, and nodes notice that they are busy
+	// As in redis-benchmark --cluster, each caller keeps to the slots of one node. Otherwise all callers would soon wait for whichever node
+	// its limit has just paused.
+	keys := make([][]string, nodes)
+	for i := range b.records {
+		key := fmt.Sprint("key", i)
+		node := partition.KeySlot([]byte(key)) * nodes / partition.Slots
+		keys[node] = append(keys[node], key)
+	}
+	keyOf := func(thread int) string { return keys[thread%nodes][rand.IntN(len(keys[thread%nodes]))] }
+	sets := b.repeat(threads, func(ctx context.Context, thread int) error { return c.Set(ctx, keyOf(thread), shardValue, 0).Err() })
+	gets := b.repeat(threads, func(ctx context.Context, thread int) error { return c.Get(ctx, keyOf(thread)).Err() })
+	if err := rest(ctx, limitDelay); err != nil {
+		return err
+	}
+	if _, err := gets(ctx); err != nil { // meanwhile the clients connect
 		return err
 	}
 	costs, err := b.inTurns(ctx, servers, sets, gets)
