@@ -116,7 +116,8 @@ func KeysOfStep(c *caspaxos.Change) [][]byte {
 	return keys
 }
 
-// Recalled returns what the ledger knows of each request of a LockStep: its earlier outcome, RequestForgotten, or the verdict 0.
+// Recalled returns what the ledger knows of each request of a LockStep: its earlier outcome, RequestForgotten, or the verdict 0. It is
+// Postponed if the reply had no room for the outcome.
 func Recalled(reply []byte) (outcomes []caspaxos.Outcome) {
 	for in := (&varint.Reader{Rest: reply}); len(in.Rest) > 0; {
 		outcomes = append(outcomes, readOutcome(in))
@@ -172,8 +173,11 @@ func (r *Round) grant(c *caspaxos.Change, version record.Version) caspaxos.Outco
 	o := caspaxos.Outcome{Verdict: caspaxos.Locked, Version: h.Version, Number: int64(r.Found.NoRoom)}
 	for i := range c.Parts {
 		earlier, known := r.head.Recall(&c.Parts[i])
-		if !known {
+		switch {
+		case !known:
 			earlier = caspaxos.Outcome{}
+		case len(o.Reply) > MaxReplyBytes:
+			earlier = caspaxos.Outcome{Verdict: caspaxos.Postponed}
 		}
 		o.Reply = appendOutcome(o.Reply, earlier)
 	}

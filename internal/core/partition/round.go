@@ -122,11 +122,15 @@ func (r *Round) Propose(versions []record.Version, changes []caspaxos.Change) (p
 		r.advance(lock, versions[0])
 	}
 	p.Outcomes, p.Locker = make([]caspaxos.Outcome, len(changes)), -1
+	executed := 0
 	for i := 0; i < len(changes) && r.err == nil; i++ {
 		waits := r.locked || r.holder != nil && !r.holder.Admits(&changes[i])
-		if waits || p.Locker >= 0 || r.Cleared || r.head.Postpones(i, r.sizeBytes) {
+		if waits || p.Locker >= 0 || r.Cleared || r.head.Postpones(executed, r.sizeBytes) {
 			p.Outcomes[i].Verdict = caspaxos.Postponed
-		} else if p.Outcomes[i] = r.execute(&changes[i], versions[i]); p.Outcomes[i].Verdict == caspaxos.NeedsLock {
+			continue
+		}
+		executed++
+		if p.Outcomes[i] = r.execute(&changes[i], versions[i]); p.Outcomes[i].Verdict == caspaxos.NeedsLock {
 			r.lock(&changes[i], versions[i])
 			p.Outcomes[i].Verdict, p.Locker = caspaxos.Postponed, i
 		}

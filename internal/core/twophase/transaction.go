@@ -206,8 +206,13 @@ func (t *Transaction) lock(heads [][]byte, programs []*Program, endings []Ending
 		l.part.Lock, l.loggedAt = r.Version, before.Time
 		t.reader.Add(l.Partition)
 		for n, earlier := range partition.Recalled(r.Reply) {
-			earlier.Repeated = earlier.Verdict != 0
-			endings[homed[string(heads[i])][n]] = Ending{Outcome: earlier, IsNoted: earlier.Repeated}
+			e := &endings[homed[string(heads[i])][n]]
+			if earlier.Verdict == caspaxos.Postponed {
+				e.Again = true
+			} else if earlier.Verdict != 0 {
+				earlier.Repeated = true
+				e.Outcome, e.IsNoted = earlier, true
+			}
 		}
 	}
 }

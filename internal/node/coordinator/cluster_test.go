@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -80,19 +81,20 @@ const (
 )
 
 type node struct {
-	c       *cluster
-	id      uint64
-	store   *storage.Store
-	clock   *replica.Clock
-	closed  atomic.Bool // it takes no records of vnodes that it is incoming on
-	fence   *replica.Fence
-	hints   *replica.Hints
-	rep     *replica.Replica
-	coord   waiting
-	loop    *rpc.Loop[*replicav1.Call, *replicav1.Reply]
-	disk    *disk
-	metrics *prometheus.Registry
-	offset  atomic.Int64 // of its wall clock, in milliseconds
+	c        *cluster
+	id       uint64
+	store    *storage.Store
+	clock    *replica.Clock
+	closed   atomic.Bool // it takes no records of vnodes that it is incoming on
+	fence    *replica.Fence
+	hints    *replica.Hints
+	rep      *replica.Replica
+	coord    waiting
+	loop     *rpc.Loop[*replicav1.Call, *replicav1.Reply]
+	disk     *disk
+	metrics  *prometheus.Registry
+	offset   atomic.Int64 // of its wall clock, in milliseconds
+	stopping atomic.Bool
 	// stalled is for how long commits wait for flushes, as the store says.
 	stalled atomic.Int64
 	// scanned counts the records that replicas have sent for its scans, scans the replies.
@@ -195,10 +197,18 @@ func (c *cluster) form(n int, change func(*topology.NamespaceSettings)) {
 		}
 		return slots
 	})
+	if set.Partition != nil && strings.HasPrefix(*set.Partition, "shards") {
+		upgraded, _, err := c.state.Apply(&topologyv1.Command{Level: uint32(topology.VersionShards)})
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		c.state = upgraded
+	}
 	ns, _, err := c.state.Topology.NewNamespace("default", set)
 	if err != nil {
 		c.t.Fatal(err)
 	}
+	ns = c.state.Topology.WithShardsPlaced(ns)
 	c.apply(&topologyv1.Mutation{Kind: &topologyv1.Mutation_CreateNamespace{CreateNamespace: &topologyv1.CreateNamespace{Namespace: ns.Proto()}}})
 }
 
@@ -264,7 +274,12 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		n.fence.Advance(c.state.Topology)
 		return nil
 	}
-	serve := func() error { return nil }
+	serve := func() error {
+		if n.stopping.Load() {
+			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the node is stopping")
+		}
+		return nil
+	}
 	partitionFull := func(_ storage.Place, key []byte) bool { return c.fullPartition.Load() == string(key) }
 	n.rep = replica.New(replica.Config{
 		Self: id, Store: n.store, Clock: n.clock, Fence: n.fence, Hints: n.hints, Logger: logger,

@@ -62,9 +62,11 @@ func (h *partitionRegister) awaitStep() *keyChange {
 		r.wait(h.pollAt)
 	}
 	h.pollAt = time.Now().Add(holderPatience)
-	h.checkHolder()
-	head := []byte(r.at.key)
-	if r.c.cfg.Refuse() != nil || !r.c.Proposes(h.ns, head) { // the lock would often be taken again before a round of this node
+	isStopping := r.c.cfg.Refuse() != nil
+	if !isStopping { // the steps of a recovery would start this proposer again
+		h.checkHolder()
+	}
+	if isStopping || !r.c.Proposes(h.ns, []byte(r.at.key)) { // the lock would often be taken again before a round of this node
 		h.refuse(func(c *keyChange) bool { return !h.admits(c) }, unavailable(errors.New("the shard is locked, and another node runs its rounds now")))
 		h.holder, h.open = nil, false
 		return nil

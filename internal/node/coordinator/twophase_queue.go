@@ -170,6 +170,7 @@ func (tx *crossTransaction) answer(endings []twophase.Ending) {
 	c.cross.mu.Lock()
 	var answers []crossAnswer
 	var again []*twophase.Program
+	var blocked []int
 	for i, job := range tx.jobs {
 		e := endings[i]
 		job.sent = job.sent || e.InDoubt
@@ -179,7 +180,7 @@ func (tx *crossTransaction) answer(endings []twophase.Ending) {
 		switch {
 		case job.attempt == nil:
 		case e.Verdict == caspaxos.Blocked:
-			c.detach(func(r *run) { tx.awaitRowLock(r, job, e.Outcome) }) // it sleeps before it needs the mutex
+			blocked = append(blocked, i)
 			continue
 		case e.Verdict == caspaxos.RequestForgotten && isFirstAttempt:
 			job.attempt.Since = c.cfg.Clock.Last()
@@ -203,6 +204,9 @@ func (tx *crossTransaction) answer(endings []twophase.Ending) {
 	}
 	q.scheduler.Retry(again)
 	c.unlockAndAnswer(answers)
+	for _, i := range blocked {
+		c.detach(func(r *run) { tx.awaitRowLock(r, tx.jobs[i], endings[i].Outcome) })
+	}
 }
 
 // makeWay lets the next batch have the partitions. That is later than the answers, so that it includes the next requests of their clients.

@@ -56,9 +56,14 @@ func (tx *crossTransaction) run() {
 		}
 	}()
 	t := c.cfg.Fence.Topology()
-	if tx.ns = t.NamespaceByID(tx.queue.namespace); tx.ns == nil {
-		gone := twophase.Ending{Err: kverror.AsError(topology.ErrNamespaceNotFound(tx.jobs[0].namespace))}
-		tx.answer(slices.Repeat([]twophase.Ending{gone}, len(tx.jobs)))
+	tx.ns = t.NamespaceByID(tx.queue.namespace)
+	if slices.ContainsFunc(tx.jobs, tx.isMisnamed) {
+		tx.answer(topology.Convert(tx.jobs, func(job *crossJob) twophase.Ending {
+			if tx.isMisnamed(job) {
+				return twophase.Ending{Err: topology.ErrNamespaceNotFound(job.namespace)}
+			}
+			return twophase.Ending{Again: true}
+		}))
 		return
 	}
 	for _, job := range tx.jobs {
@@ -90,6 +95,11 @@ func (tx *crossTransaction) run() {
 		}
 	}
 	tx.answer(endings)
+}
+
+// isMisnamed reports whether the namespace of a request was dropped, or has another name now.
+func (tx *crossTransaction) isMisnamed(job *crossJob) bool {
+	return tx.ns == nil || tx.ns.Name != job.namespace
 }
 
 // withPrimaryFirst returns the heads of the batch. A partition that may refuse the lock is the primary, so that no other waits meanwhile.
@@ -202,8 +212,8 @@ func (tx *crossTransaction) decisionOf(job *crossJob, e twophase.Ending) (decisi
 		return decision{}, badRequest("keys", len(job.Heads), twophase.MaxPartitions, "a command, script or transaction can use %d partitions: nothing was written", twophase.MaxPartitions)
 	case busy(e.Err):
 		return decision{}, errBusy()
-	case e.Err != nil && tx.ns == nil:
-		return decision{}, e.Err
+	case tx.isMisnamed(job):
+		return decision{}, kverror.AsError(e.Err)
 	case e.Err != nil:
 		return decision{}, kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "a shard that the request uses is not available: %s", causeOfStep(e.Err))
 	case e.Verdict == caspaxos.RequestForgotten:
