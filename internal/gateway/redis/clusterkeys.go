@@ -3,16 +3,12 @@ package redis
 import (
 	"bytes"
 	"context"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 
-	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/cluster"
-	"github.com/kvasirdb/kvasir/internal/redis/database"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -137,12 +133,8 @@ func (c *call) countSlots(m *cluster.Map) any {
 // sampleSlots serves RANDOMKEY.
 func (c *call) sampleSlots(m *cluster.Map) any {
 	ns, shards := c.ownShards(m)
-	sample := &engine.Program{Samples: true, RESP3: c.resp3, Database: c.database}
-	for _, i := range rand.Perm(len(shards)) {
-		r, _, err := runInRound(c.ctx, &c.cfg, ns, sample, keysForShard(ns, shards[i]), false)
-		if err == nil && len(r.Reply) > 0 {
-			return c.counted(r.Reply)
-		}
+	if r, ok := c.sampleAmong(ns, shards); ok {
+		return c.counted(r.Reply)
 	}
 	return c.listSlots(&m.Own)
 }
@@ -168,13 +160,9 @@ func (c *call) flushSlots(m *cluster.Map) any {
 	if m.Covered.IsAll() || !engine.HasFlushSyntax(c.args) {
 		return c.serveByEngine()
 	}
+	c.slots = &m.Covered
 	p := c.program(c.args)
-	done, err := c.allowed(func() *kvv1.SessionCall { return c.request(p, p.Footprint()) })
-	if err != nil {
-		return c.failure(err)
-	}
-	err = c.deleteSlots(&m.Covered)
-	done(err)
+	err := c.flushByScan(p, p.Footprint())
 	if replaced(err) {
 		return c.flushSlots(m)
 	}
@@ -183,34 +171,4 @@ func (c *call) flushSlots(m *cluster.Map) any {
 	}
 	c.tracked.AnyChanged(c.namespaceID())
 	return engine.OK
-}
-
-// deleteSlots is flushByScan for the keys in some slots.
-func (c *call) deleteSlots(slots *cluster.Slots) error {
-	if slots.Count() == 0 {
-		return nil
-	}
-	flush := scanFlush{c, uint64(hlc.At(c.cfg.LatestMillis() + 1))}
-	ranges := c.database.Ranges()
-	if c.def.Name == "flushall" {
-		ranges = []database.Range{{}}
-	}
-	for _, r := range ranges {
-		keys := client.Range{Start: r.Start, End: r.End, KeysOnly: true}
-		for token := []byte(nil); ; {
-			records, next, err := c.db().ScanPage(c.stopping, keys, token, c.ns())
-			if err != nil {
-				return err
-			}
-			records = slices.DeleteFunc(records, func(r client.Record) bool { return !slots.HasKey(r.Key) })
-			if err := flush.deletePage(c.stopping, records); err != nil {
-				return err
-			}
-			if len(next) == 0 {
-				break
-			}
-			token = next
-		}
-	}
-	return nil
 }

@@ -68,6 +68,9 @@ func (c *call) flushByScan(p *engine.Program, f engine.Footprint) (err error) {
 		return err
 	}
 	defer func() { done(err) }()
+	if c.slots != nil && c.slots.Count() == 0 {
+		return nil
+	}
 	// A write that another node has acknowledged before may be ahead of this node's clock.
 	flush := scanFlush{c, uint64(hlc.At(c.cfg.LatestMillis() + 1))}
 	ranges := c.database.Ranges()
@@ -112,7 +115,10 @@ func mayPass(err error) bool {
 }
 
 func (f scanFlush) deletePage(ctx context.Context, records []client.Record) error {
-	records = slices.DeleteFunc(records, func(r client.Record) bool { return r.Version.Timestamp > f.until || database.IsOfFunctions(r.Key) })
+	records = slices.DeleteFunc(records, func(r client.Record) bool {
+		isOfAnotherMaster := f.slots != nil && !f.slots.HasKey(r.Key)
+		return isOfAnotherMaster || r.Version.Timestamp > f.until || database.IsOfFunctions(r.Key)
+	})
 	for len(records) > 0 {
 		n, size := 1, len(records[0].Key)
 		for ; n < min(len(records), flushBatchKeys) && size+len(records[n].Key) <= min(flushBatchBytes, f.cfg.Topology().Settings.MaxBatchBytes); n++ {

@@ -44,15 +44,18 @@ func (s *Server) countKeys(ctx context.Context, t *topology.Topology, ns *topolo
 	if !hasKeyspace(t, ns) {
 		return s.countByScan(ctx, ns)
 	}
-	shards := make([]int, len(ns.Partition.Heads()))
-	for i := range shards {
-		shards[i] = i
-	}
-	counts, err := s.censusOf(ctx, ns, shards)
+	counts, err := s.censusOf(ctx, ns, allShards(ns))
 	if err == engine.ErrDeclined {
 		return s.countByScan(ctx, ns)
 	}
 	return counts
+}
+
+func allShards(ns *topology.Namespace) (shards []int) {
+	for shard := range ns.Partition.Heads() {
+		shards = append(shards, shard)
+	}
+	return shards
 }
 
 // countShards returns the sum of the counts of some shards, or nil if they are not known at the moment. It locks nothing, so the counts are
@@ -107,14 +110,19 @@ func (c *call) sampleShards(ns *topology.Namespace, p *engine.Program, f engine.
 		return r, false
 	}
 	defer done(nil)
-	sample := &engine.Program{Samples: true, RESP3: p.RESP3, Database: p.Database}
-	for _, shard := range rand.Perm(ns.Partition.Shards()) {
-		r, _, err = runInRound(c.ctx, &c.cfg, ns, sample, keysForShard(ns, shard), false)
+	return c.sampleAmong(ns, allShards(ns))
+}
+
+// sampleAmong returns the reply to RANDOMKEY of one of some shards, or false if none has found a key.
+func (c *call) sampleAmong(ns *topology.Namespace, shards []int) (_ engine.Result, ok bool) {
+	sample := &engine.Program{Samples: true, RESP3: c.resp3, Database: c.database}
+	for _, i := range rand.Perm(len(shards)) {
+		r, _, err := runInRound(c.ctx, &c.cfg, ns, sample, keysForShard(ns, shards[i]), false)
 		if err == nil && len(r.Reply) > 0 {
 			return r, true
 		}
 	}
-	return r, false
+	return engine.Result{}, false
 }
 
 // countByScan returns the counts of a recent scan, or nil.
