@@ -104,7 +104,7 @@ type lock struct {
 
 // New returns a transaction that has taken no step.
 func New(cfg Config) *Transaction {
-	return &Transaction{cfg: cfg, byHead: map[string]*lock{}, reader: workspace.NewReader(cfg.Rule, cfg.MaxBytes)}
+	return &Transaction{cfg: cfg, phase: locking, byHead: map[string]*lock{}, reader: workspace.NewReader(cfg.Rule, cfg.MaxBytes)}
 }
 
 // Decide locks some partitions, of which the first is the primary, runs the programs in turn, and commits. It adds to the Heads of programs,

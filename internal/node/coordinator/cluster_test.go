@@ -81,19 +81,20 @@ const (
 )
 
 type node struct {
-	c        *cluster
-	id       uint64
-	store    *storage.Store
-	clock    *replica.Clock
-	closed   atomic.Bool // it takes no records of vnodes that it is incoming on
-	fence    *replica.Fence
-	hints    *replica.Hints
-	rep      *replica.Replica
-	coord    waiting
-	loop     *rpc.Loop[*replicav1.Call, *replicav1.Reply]
-	disk     *disk
-	metrics  *prometheus.Registry
-	offset   atomic.Int64 // of its wall clock, in milliseconds
+	c       *cluster
+	id      uint64
+	store   *storage.Store
+	clock   *replica.Clock
+	closed  atomic.Bool // it takes no records of vnodes that it is incoming on
+	fence   *replica.Fence
+	hints   *replica.Hints
+	rep     *replica.Replica
+	coord   waiting
+	loop    *rpc.Loop[*replicav1.Call, *replicav1.Reply]
+	disk    *disk
+	metrics *prometheus.Registry
+	offset  atomic.Int64 // of its wall clock, in milliseconds
+	// stopping makes its coordinator refuse requests, but not its replica.
 	stopping atomic.Bool
 	// stalled is for how long commits wait for flushes, as the store says.
 	stalled atomic.Int64
@@ -274,7 +275,8 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		n.fence.Advance(c.state.Topology)
 		return nil
 	}
-	serve := func() error {
+	serve := func() error { return nil }
+	coordinate := func() error {
 		if n.stopping.Load() {
 			return kverror.Errorf(codes.Unavailable, kverror.ReasonNotReady, "the node is stopping")
 		}
@@ -298,7 +300,7 @@ func (c *cluster) newNode(ctx context.Context, id uint64) *node {
 		Refresh: func(ctx context.Context, epoch, _ uint64) error { return refresh(ctx, epoch) },
 		Reads:   func() uint64 { cached, stored := n.store.Reads(); return cached + stored },
 		Stored:  n.store.Get, Interpret: interpret, PartitionFull: partitionFull,
-		Refuse: serve, Stalled: func() time.Duration { return time.Duration(n.stalled.Load()) },
+		Refuse: coordinate, Stalled: func() time.Duration { return time.Duration(n.stalled.Load()) },
 		Metrics: n.metrics, Pool: c.pool, Evict: func(l coordinator.Laggard) {
 			if c.evict != nil {
 				c.evict(l)
