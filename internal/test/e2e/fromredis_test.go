@@ -9,7 +9,7 @@ import (
 
 // withRedis has shell functions for servers at the ports A, B and S, and for a follower.
 const withRedis = `
-A=$((P+27)) B=$((P+28)) S=$((P+29))
+A=$((P+19)) B=$((P+28)) S=$((P+29))
 trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
 trap 'echo "failed at line $LINENO: $BASH_COMMAND"; tail -n 30 *.log' ERR; set -E
 within() { for _ in $(seq 1200); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; "$@"; }

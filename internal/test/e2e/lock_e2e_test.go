@@ -35,7 +35,8 @@ func TestE2ENoProcessOutlivesItsLock(t *testing.T) {
 	}
 	t.Run("in the background", func(t *testing.T) {
 		s := &shell{t: t, home: s.home, env: s.env}
-		s.want(0, `kvctl lock l -n playground -- sh -c '(until [ -e go ]; do sleep 0.01; done; echo finished) & exit 7' >log 2>&1 & pid=$!
+		s.want(0, `: >log # that of an earlier case may have the same words
+			kvctl lock l -n playground -- sh -c '(until [ -e go ]; do sleep 0.01; done; echo finished) & exit 7' >log 2>&1 & pid=$!
 			trap 'touch go' EXIT
 			until grep -q 'lock is held until' log; do kill -0 $pid; sleep 0.01; done
 			kvctl lock l -n playground --wait 0s -- true || echo "second $?."
