@@ -15,7 +15,6 @@ import (
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/backup"
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
-	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -67,18 +66,15 @@ func (c *cluster) startCrossLoad() *crossLoad {
 	return l
 }
 
-// largeCommand returns one that no round can take. At full size, each shard stores its writes in several rounds. Otherwise it only reads too
-// many keys, which costs much less.
+// largeCommand returns one that no round can take. At full size, each shard stores its writes in several rounds. Otherwise only its reply
+// is too long, which costs much less.
 func largeCommand(value int) [][]string {
 	if slow.FullSize() {
 		script := `for i = 1, ARGV[1] do redis.call('SET', 'large' .. (i - 1), ARGV[2] .. string.rep(' ', 900000)) end`
 		return [][]string{{"eval", script, "0", strconv.Itoa(largeKeys), strconv.Itoa(value)}}
 	}
-	exists := []string{"exists"}
-	for i := range caspaxos.MaxKeys {
-		exists = append(exists, strconv.Itoa(i))
-	}
-	return [][]string{{"multi"}, exists, mset("large", largeKeys, value), {"exec"}}
+	longReply := []string{"eval", "return string.rep(' ', ARGV[1])", "0", strconv.Itoa(partition.MaxReplyBytes)}
+	return [][]string{{"multi"}, longReply, mset("large", largeKeys, value), {"exec"}}
 }
 
 func mset(prefix string, keys, value int) []string {
