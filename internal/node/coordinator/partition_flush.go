@@ -215,7 +215,7 @@ func (o partitionRound) flushBeforeAnswer() error {
 	}
 	copies := len(p.topology.Copies(p.vnode, p.namespace.ID)) > 0 && !mutant.On("copies-get-rows-later")
 	switch {
-	case !h.open && applied:
+	case !h.open && applied && o.wrote: // otherwise the head may be absent, or too old for a copy to take it
 		return o.sendToLearners() // or anti-entropy would find each head missing there
 	case !asked && !(applied && copies):
 		return nil

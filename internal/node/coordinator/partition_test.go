@@ -341,6 +341,17 @@ func TestCopiesHaveRowsBeforeTheAnswer(t *testing.T) {
 	}, conditional, byPrefix)
 }
 
+// BLPOP on an empty list is such a program.
+func TestAProgramThatWritesNothingNeedsNoCopy(t *testing.T) {
+	runReporting(t, topology.ReportingBlock, topology.InSync, func(t *testing.T, c *cluster) {
+		key := []byte("p/x")
+		reply, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.Namespace("default"), [][]byte{key}, key, 1, false)
+		if string(reply) != "p/x" {
+			t.Errorf("the program replies with %q, %v", reply, err)
+		}
+	}, conditional, byPrefix)
+}
+
 func TestTransactionsOverPartitionsLeaveNothing(t *testing.T) {
 	withPartitions(t, func(t *testing.T, c *cluster) {
 		c.nodes[1].mustCommit(putOf("p/x", "a"), putOf("q/x", "b"), putOf("alone", "c"))
