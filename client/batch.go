@@ -63,7 +63,7 @@ func (op Operation) condition() *kvv1.Condition {
 // check returns an error for an operation that can never succeed.
 func (op Operation) check() *Error {
 	if op.If != nil && op.condition() == nil {
-		return invalid("condition", "the option in If is no condition: want IfAbsent, IfPresent, IfVersion or IfUnchanged")
+		return invalid("condition", "the option in If is no condition: want one such as IfAbsent, IfVersion or IfAtLeast")
 	}
 	if op.By != 0 && !op.Increment {
 		return invalid("increment", "By is set, and Increment is not")

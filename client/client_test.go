@@ -525,11 +525,11 @@ func TestScanIterator(t *testing.T) {
 			}
 		}
 		page, token, err := c.ScanPage(ctx, client.Range{Limit: 1800, KeysOnly: true}, nil)
-		if err != nil || len(token) == 0 || page[0].Value != nil {
+		if err != nil || len(page) != 1800 || len(token) == 0 || page[0].Value != nil {
 			t.Fatalf("page of %d, token %x, %v", len(page), token, err)
 		}
 		rest, token, err := c.ScanPage(ctx, client.Range{Limit: 1800, KeysOnly: true}, token)
-		if err != nil || len(token) != 0 || len(page)+len(rest) != 1800 {
+		if err != nil || len(token) != 0 || len(page)+len(rest) != 2500 {
 			t.Errorf("%d and %d records, token %x, %v", len(page), len(rest), token, err)
 		}
 		canceled, cancel := context.WithCancel(ctx)

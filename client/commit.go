@@ -45,7 +45,8 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 			e.Details["operation"], e.Key = strconv.Itoa(i), op.Key
 			return Committed{}, e
 		}
-		wire[i], size = op.proto(), size+len(op.Value)
+		wire[i] = op.proto()
+		size += len(op.Value) + len(wire[i].GetCondition().GetEquals())
 	}
 	if len(ops) == 0 {
 		return Committed{}, invalid("operations", "the transaction has no operations")
@@ -74,8 +75,11 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 				e.Present.Key = e.Key
 			}
 		}
-		if e.Reason != kverror.ReasonContended || e.Is(ErrOutcomeUnknown) || at.own || !sleep(ctx, e.RetryAfter) {
+		if e.Reason != kverror.ReasonContended || e.Is(ErrOutcomeUnknown) || at.own {
 			return Committed{}, err
+		}
+		if !sleep(ctx, e.RetryAfter) {
+			return Committed{}, endedBy(ctx, e)
 		}
 		now, _ := strconv.ParseUint(e.Details["now"], 10, 64)
 		c.observeTimestamp(now)
@@ -91,6 +95,18 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	case <-time.After(d):
 		return ctx.Err() == nil
 	}
+}
+
+// endedBy returns the error of a call that would have tried again after a refusal, if ctx had not ended. It matches the error of ctx.
+// It does not match ErrConflict, which tells the caller that its own condition is not met.
+func endedBy(ctx context.Context, refusal *Error) error {
+	e := *refusal
+	e.Message = kverror.AsError(ctx.Err()).Message + "; last failure: " + refusal.Message
+	e.is = []error{ctx.Err()}
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		e.is = append(e.is, ErrTimeout)
+	}
+	return &e
 }
 
 // GetAll returns the values of several keys as they were at one moment, in the order of the keys. Value.Value is nil for a key that

@@ -143,6 +143,7 @@ func (c *Client) change(ctx context.Context, method string, can optionSet, key [
 // Otherwise it calls change again with the newer value, until it succeeds or ctx ends. The argument of change is nil if
 // the key has no value. If change returns nil, the key is deleted; an error of change ends Update.
 //
+// The value keeps its expiry, unless the call has the option TTL or ExpiresAt. A new value gets the default of the namespace.
 // Update uses the options of Put, except for conditions and RequestID. Only conditional namespaces support it.
 func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte) ([]byte, error), opts ...CallOption) (Receipt, error) {
 	if cc, err := c.config("Update", ofReads, opts); err != nil {
@@ -152,6 +153,7 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte)
 	}
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
+	opts = append([]CallOption{TTL(KeepTTL)}, opts...)
 	var present *Record
 	for known := false; ; {
 		if !known {
@@ -187,8 +189,11 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte)
 			return Receipt{}, nil // there is nothing to delete
 		}
 		var conflict *Error
-		if !errors.Is(err, ErrConflict) || !errors.As(err, &conflict) || ctx.Err() != nil {
+		if !errors.Is(err, ErrConflict) || !errors.As(err, &conflict) {
 			return r, err
+		}
+		if ctx.Err() != nil {
+			return r, endedBy(ctx, conflict)
 		}
 		present = conflict.Present
 		known = present == nil || !partition.MayBeLabel(present.Value) // only a get tells a collection from a text

@@ -49,15 +49,18 @@ func TestExamples(t *testing.T) {
 // conditionalCluster is cluster with the namespace playground, as kvctl dev creates it.
 func conditionalCluster() (stop func()) {
 	stop = cluster()
+	createNamespace("playground", &adminv1.NamespaceSettings{Conditional: new(true), FeedMs: new(uint64(3_600_000))})
+	return stop
+}
+
+func createNamespace(name string, settings *adminv1.NamespaceSettings) {
 	cc, err := grpc.NewClient(endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer cc.Close()
-	settings := &adminv1.NamespaceSettings{Conditional: new(true), FeedMs: new(uint64(3_600_000))}
-	_, err = adminv1.NewControlServiceClient(cc).CreateNamespace(context.Background(), &adminv1.CreateNamespaceRequest{Name: "playground", Settings: settings})
+	_, err = adminv1.NewControlServiceClient(cc).CreateNamespace(context.Background(), &adminv1.CreateNamespaceRequest{Name: name, Settings: settings})
 	if err != nil {
 		log.Fatal(err)
 	}
-	return stop
 }

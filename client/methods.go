@@ -12,7 +12,7 @@ import (
 type optionSet uint16
 
 const (
-	withCondition optionSet = 1 << iota // IfAbsent, IfPresent, IfVersion, IfUnchanged
+	withCondition optionSet = 1 << iota // IfAbsent and the other conditions
 	withReplica                         // FromReplica
 	withMinVersion
 	withReverse

@@ -134,8 +134,7 @@ func TTL(d time.Duration) CallOption { return func(c *callConfig) { c.TTL = d } 
 // the time has passed, the value expires at once. It counts instead of TTL, and instead of the argument of SetTTL.
 func ExpiresAt(at time.Time) CallOption { return func(c *callConfig) { c.ExpiresAt = at } }
 
-// Reverse makes Scan and ScanPage return a range from its last key to its first. Start and End keep their meaning. The range must be
-// within one partition, unless the namespace is sharded.
+// Reverse makes Scan and ScanPage return a range from its last key to its first. Start and End keep their meaning.
 func Reverse() CallOption { return func(c *callConfig) { c.Reverse = true } }
 
 // Traced records the timeline of a call: see Client.Trace.
@@ -148,48 +147,6 @@ func MinVersion(v Version) CallOption { return func(c *callConfig) { c.MinVersio
 // FromReplica makes a get return what one node holds, without quorum or repair. The node is given by its name, or
 // by its incarnation as in "#17".
 func FromReplica(node string) CallOption { return func(c *callConfig) { c.Replica = node } }
-
-// IfAbsent makes a write take effect only if the key has no value. Otherwise the error is ErrConflict, and Error.Present
-// has the present record. Only conditional namespaces support this: kvctl namespace set NAME --redis makes one so.
-func IfAbsent() CallOption {
-	return func(c *callConfig) { c.Condition = &kvv1.Condition{When: &kvv1.Condition_Absent{Absent: true}} }
-}
-
-// IfPresent is IfAbsent for keys that have a value.
-func IfPresent() CallOption {
-	return func(c *callConfig) {
-		if c.Condition.GetVersion() != nil || c.Condition.GetUnchanged() != nil {
-			c.Err = invalid("condition", "IfPresent would replace the condition on the version before it: leave IfPresent out")
-		}
-		c.Condition = &kvv1.Condition{When: &kvv1.Condition_Present{Present: true}}
-	}
-}
-
-// IfVersion makes a write take effect only if the value still has the version from a Receipt or Record. Errors
-// are as with IfAbsent.
-func IfVersion(v Version) CallOption {
-	return func(c *callConfig) {
-		if v.IsZero() {
-			c.Err = invalid("version", "the condition has the zero version, which no value has: use IfAbsent")
-		}
-		c.Condition = &kvv1.Condition{When: &kvv1.Condition_Version{Version: v.proto()}}
-	}
-}
-
-// IfUnchanged is IfVersion for writes that depend on when the value expires, too: SetTTL changes that, and leaves the
-// version as it is. expiresAt is zero for a value that does not expire.
-func IfUnchanged(v Version, expiresAt time.Time) CallOption {
-	return func(c *callConfig) {
-		if v.IsZero() {
-			c.Err = invalid("version", "the condition has the zero version, which no value has: use IfAbsent")
-		}
-		same := &kvv1.Unchanged{Version: v.proto()}
-		if !expiresAt.IsZero() {
-			same.ExpiresAtMs = uint64(expiresAt.UnixMilli())
-		}
-		c.Condition = &kvv1.Condition{When: &kvv1.Condition_Unchanged{Unchanged: same}}
-	}
-}
 
 // RequestID gives a write of a conditional namespace an identifier of your own, so that it can be repeated after the
 // call has ended, also by another process: the cluster then finds out what became of it instead of writing again. It

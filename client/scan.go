@@ -61,25 +61,6 @@ func (c *Client) Scan(ctx context.Context, r Range, opts ...CallOption) iter.Seq
 	}
 }
 
-// ScanPage returns one page of a range, and a token that is empty after the last page. Pass the token as resume, with
-// the same range and options, to get the next page. A token can be stored and used later, so the pages are a snapshot only with
-// the option At. A page within a partition of a conditional namespace is one state by itself. ScanPage uses the options of Scan.
-func (c *Client) ScanPage(ctx context.Context, r Range, resume []byte, opts ...CallOption) (records []Record, token []byte, err error) {
-	cc, err := c.scanConfig(r, opts)
-	if err != nil {
-		return nil, nil, err
-	}
-	which := &kvv1.ScanRequest{ResumeToken: resume} // only a page that is not large is sure to fit into a batch
-	if cc.PagesSnapshot != nil && cc.Snapshot == 0 {
-		cc.Snapshot, which.TakeSnapshot = *cc.PagesSnapshot, len(resume) == 0
-	}
-	p := c.scanPage(ctx, r, cc, which)
-	if which.TakeSnapshot {
-		*cc.PagesSnapshot = uint64(p.snapshot)
-	}
-	return p.records, p.token, p.err
-}
-
 func (c *Client) scanConfig(r Range, opts []CallOption) (*callConfig, error) {
 	if r.Limit < 0 {
 		return nil, fmt.Errorf("%w: limit is %d: want 0 (all) or more", ErrInvalidArgument, r.Limit)

@@ -7,8 +7,10 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
@@ -21,9 +23,12 @@ type Transaction struct {
 	raw       bool
 	pinned    uint32
 	// keys has the keys in the order in which they were first named.
-	keys    []string
-	reads   map[string]Value
-	writes  map[string]Operation
+	keys   []string
+	reads  map[string]Value
+	writes map[string]Operation
+	// bounds has what the increments require of the stored numbers, and ranges has what was scanned.
+	bounds  map[string]caspaxos.Bounds
+	ranges  []caspaxos.ScannedRange
 	receipt Receipt
 	// err is why nothing can be committed. errChanged lets the function begin again.
 	err error
@@ -36,7 +41,8 @@ var errChanged = &Error{
 
 // Transaction calls run, and then applies all of its writes at one moment, if nobody has changed what it has read. Otherwise it calls
 // run again, until it succeeds or ctx ends; so run should have no other effects. Everything that one call of run reads is as it was
-// at one moment. If run returns an error, or one of its reads has failed, nothing is written and Transaction returns the error.
+// at one moment. If run returns an error, or one of its reads has failed, nothing is written and Transaction returns the error. If ctx
+// ends, the error matches that of ctx. It matches ErrConflict only if a condition of Transaction.Increment is not met.
 //
 // Transaction has the limits and options of Commit, except for RequestID.
 func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) error, opts ...CallOption) error {
@@ -52,26 +58,47 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 	for tries := 0; ; tries++ {
 		began := time.Now()
 		tx := &Transaction{c: c, namespace: cc.Namespace, raw: cc.Raw, pinned: cc.Pinned, reads: map[string]Value{}, writes: map[string]Operation{}}
-		err := run(tx)
-		switch {
-		case tx.err != nil:
-			err = tx.err
-		case err != nil || len(tx.writes) == 0:
+		err := tx.finish(ctx, run(tx), opts)
+		if tx.err != errChanged {
 			return err
-		default:
-			var done Committed
-			done, err = c.Commit(ctx, tx.operations(), opts...)
-			tx.receipt = done.Receipt
 		}
 		if tries == 0 { // it keeps its age, so it becomes the oldest, which waits for no other
 			age := c.lastTimestamp.Load()
 			opts = append(slices.Clip(opts), func(cc *callConfig) { cc.Age = age })
 		}
 		// Those that have met each other pause for different times.
-		if !errors.Is(err, ErrConflict) || !sleep(ctx, rand.N(1+min(time.Since(began)<<min(tries, 4), maxBackoff))) {
-			return err
+		if !sleep(ctx, rand.N(1+min(time.Since(began)<<min(tries, 4), maxBackoff))) {
+			return endedBy(ctx, errChanged)
 		}
 	}
+}
+
+// finish commits the writes, unless the function of the transaction has failed. If the function has to run again, tx.err is errChanged
+// afterwards.
+func (tx *Transaction) finish(ctx context.Context, failure error, opts []CallOption) error {
+	if tx.err != nil {
+		return tx.err
+	}
+	if failure != nil || len(tx.writes) == 0 {
+		return failure
+	}
+	if err := tx.checkKnownBounds(); err != nil {
+		return err
+	}
+	done, err := tx.c.Commit(ctx, tx.operations(), opts...)
+	tx.receipt = done.Receipt
+	refusal, isRefused := errors.AsType[*Error](err)
+	if !isRefused || !refusal.Is(ErrConflict) {
+		return err
+	}
+	_, wasRead := tx.reads[string(refusal.Key)]
+	_, isBounded := tx.bounds[string(refusal.Key)]
+	if wasRead || !isBounded {
+		tx.err = errChanged
+		return tx.err
+	}
+	// The function may have chosen the amount by something that has changed since.
+	return cmp.Or(tx.Validate(ctx), err)
 }
 
 // operations returns the writes, with what was read as conditions. The first key has most work, so it is one that is written.
@@ -79,10 +106,10 @@ func (tx *Transaction) operations() (ops []Operation) {
 	var checks []Operation
 	for _, key := range tx.keys {
 		op, writes := tx.writes[key]
-		if v, read := tx.reads[key]; read && v.Value == nil {
-			op.If = IfAbsent()
-		} else if read {
-			op.If = IfUnchanged(v.Receipt.Version, v.ExpiresAt)
+		if v, read := tx.reads[key]; read {
+			op.If = ifAsRead(v)
+		} else if bounds, isBounded := tx.bounds[key]; isBounded {
+			op.If = IfBetween(bounds.Least, bounds.Most)
 		}
 		if op.Key = []byte(key); writes {
 			ops = append(ops, op)
@@ -91,7 +118,15 @@ func (tx *Transaction) operations() (ops []Operation) {
 			checks = append(checks, op)
 		}
 	}
-	return append(ops, checks...)
+	return slices.Concat(ops, checks, tx.rangeChecks())
+}
+
+// ifAsRead is the condition that a key is as a read has found it.
+func ifAsRead(v Value) CallOption {
+	if v.Value == nil {
+		return IfAbsent()
+	}
+	return IfUnchanged(v.Receipt.Version, v.ExpiresAt)
 }
 
 // Get returns the value of a key, after the writes of the transaction so far. The error is ErrNotFound if there is none. After any
@@ -119,7 +154,10 @@ func (tx *Transaction) GetAll(ctx context.Context, keys ...[]byte) ([]Value, err
 	for i, key := range keys {
 		values[i] = tx.reads[string(key)]
 		if op, written := tx.writes[string(key)]; written {
-			values[i] = tx.after(op, values[i])
+			values[i], tx.err = tx.after(key, op, values[i])
+		}
+		if tx.err != nil {
+			return nil, tx.err
 		}
 		values[i].Value = bytes.Clone(values[i].Value)
 	}
@@ -132,7 +170,7 @@ func (tx *Transaction) read(ctx context.Context, keys [][]byte) error {
 	for _, key := range keys {
 		op, written := tx.writes[string(key)]
 		_, read := tx.reads[string(key)]
-		if !read && (!written || op.TTL == KeepTTL) && !slices.ContainsFunc(all, func(k []byte) bool { return bytes.Equal(k, key) }) {
+		if !read && (!written || op.TTL == KeepTTL || op.Increment) && !slices.ContainsFunc(all, func(k []byte) bool { return bytes.Equal(k, key) }) {
 			all = append(all, key)
 		}
 	}
@@ -151,12 +189,14 @@ func (tx *Transaction) Validate(ctx context.Context) error {
 	return tx.err
 }
 
-// reread reads some new keys, and all that were read before.
+// reread reads some new keys, and checks that they were at one moment with all that was read before.
 func (tx *Transaction) reread(ctx context.Context, all [][]byte) error {
-	for key := range tx.reads {
-		all = append(all, []byte(key))
+	if len(tx.ranges) == 0 { // otherwise checkReads covers the earlier keys
+		for key := range tx.reads {
+			all = append(all, []byte(key))
+		}
 	}
-	values, err := tx.c.GetAll(ctx, all, Namespace(tx.namespace), func(cc *callConfig) { cc.Raw, cc.Pinned = tx.raw, tx.pinned })
+	values, err := tx.c.GetAll(ctx, all, tx.target)
 	for i, now := range values {
 		key := string(all[i])
 		before, read := tx.reads[key]
@@ -166,15 +206,31 @@ func (tx *Transaction) reread(ctx context.Context, all [][]byte) error {
 		tx.name(key)
 		tx.reads[key] = now
 	}
-	return err
+	if err != nil || len(tx.ranges) == 0 {
+		return err
+	}
+	return tx.checkReads(ctx)
+}
+
+// target is the option of the calls that a transaction makes for its reads.
+func (tx *Transaction) target(cc *callConfig) {
+	cc.Namespace, cc.Raw, cc.Pinned = tx.namespace, tx.raw, tx.pinned
 }
 
 // after returns a value as a write of the transaction leaves it.
-func (tx *Transaction) after(op Operation, before Value) Value {
+func (tx *Transaction) after(key []byte, op Operation, before Value) (Value, error) {
 	v, ttl := Value{Value: op.Value, ExpiresAt: op.ExpiresAt}, op.TTL
-	if ttl == KeepTTL && before.Value != nil {
+	if op.Increment {
+		sum, err := add(key, before.Value, op.By)
+		if err != nil {
+			return Value{}, err
+		}
+		v.Value = strconv.AppendInt(nil, sum, 10)
+	}
+	keepsExpiry := ttl == KeepTTL || op.Increment
+	if keepsExpiry && before.Value != nil {
 		v.ExpiresAt = before.ExpiresAt
-		return v
+		return v, nil
 	}
 	if ns := tx.c.view.Load().topology.Namespace(tx.namespace); ns != nil && (ttl == 0 || ttl == KeepTTL) {
 		ttl = ns.TTL
@@ -182,29 +238,38 @@ func (tx *Transaction) after(op Operation, before Value) Value {
 	if !op.Delete && v.ExpiresAt.IsZero() && ttl > 0 && ttl < KeepTTL {
 		v.ExpiresAt = time.Now().Add(ttl).Truncate(time.Millisecond)
 	}
-	return v
+	return v, nil
 }
 
 // Put stores a value under a key when the transaction is committed. It uses the options TTL and ExpiresAt.
 func (tx *Transaction) Put(key, value []byte, opts ...CallOption) {
-	cc := callConfig{Namespace: tx.namespace}
-	for _, o := range opts {
-		o(&cc)
-	}
-	switch cc.Namespace = cmp.Or(cc.Namespace, topology.DefaultNamespace); {
-	case tx.err != nil:
-	case cc.Condition != nil:
+	cc := tx.config("a put of a transaction", ofKeys|withCondition, opts)
+	if tx.err == nil && cc.Condition != nil {
 		tx.err = invalid("condition", "a put of a transaction cannot have a condition: read the key, and decide by its value")
-	case cc.Namespace != tx.namespace:
-		tx.err = invalid("namespace", "a put of a transaction cannot have the option Namespace(%q): all keys of the transaction are in namespace %s", cc.Namespace, tx.namespace)
-	default:
-		tx.err = cmp.Or(cc.Err, tx.c.checkOptions("a put of a transaction", ofKeys, &cc))
 	}
 	op := Operation{Value: append([]byte{}, value...), TTL: cc.TTL, ExpiresAt: cc.ExpiresAt}
-	if earlier, written := tx.writes[string(key)]; written && op.TTL == KeepTTL {
+	earlier, written := tx.writes[string(key)]
+	if written && op.TTL == KeepTTL && !earlier.Increment {
 		op.TTL, op.ExpiresAt = earlier.TTL, earlier.ExpiresAt
 	}
 	tx.write(key, op)
+}
+
+// config returns what the options of a method ask for. If they are invalid, nothing can be committed.
+func (tx *Transaction) config(method string, can optionSet, opts []CallOption) *callConfig {
+	cc := &callConfig{}
+	tx.target(cc)
+	for _, o := range opts {
+		o(cc)
+	}
+	switch cc.Namespace = cmp.Or(cc.Namespace, topology.DefaultNamespace); {
+	case tx.err != nil:
+	case cc.Namespace != tx.namespace:
+		tx.err = invalid("namespace", "%s cannot have the option Namespace(%q): all keys of the transaction are in namespace %s", method, cc.Namespace, tx.namespace)
+	default:
+		tx.err = cmp.Or(cc.Err, tx.c.checkOptions(method, can, cc))
+	}
+	return cc
 }
 
 // Delete deletes a key when the transaction is committed.

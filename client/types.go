@@ -175,7 +175,7 @@ type Operation struct {
 	// TTL is the time to live, at least 1 ms. 0 means the default of the namespace, and Never stores the value
 	// for ever.
 	TTL time.Duration
-	// If is a condition of conditional namespaces: IfAbsent(), IfPresent(), IfVersion(v) or IfUnchanged(v, t).
+	// If is a condition of conditional namespaces, such as IfAbsent(), IfVersion(v), IfEquals(value) or IfAtLeast(n).
 	If CallOption
 	// ExpiresAt counts instead of TTL, unless it is zero.
 	ExpiresAt time.Time
@@ -201,7 +201,7 @@ type Range struct {
 	// Prefix, Start and End select keys that begin with Prefix, from Start up to, but without, End. An empty one
 	// selects all.
 	Prefix, Start, End []byte
-	// Limit is the greatest number of records, or 0 for all.
+	// Limit is the greatest number of records, or 0 for all. For ScanPage, it is the size of the page.
 	Limit int
 	// KeysOnly leaves the values out.
 	KeysOnly bool

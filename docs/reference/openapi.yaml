@@ -312,7 +312,7 @@ paths:
         - $ref: "#/components/parameters/snapshot"
         - $ref: "#/components/parameters/timeout"
         - {name: limit, in: query, schema: {type: integer}, description: "The maximum number of records, or 0 for all."}
-        - {name: reverse, in: query, schema: {type: boolean}, description: "Begin with the last key. Only within one partition."}
+        - {name: reverse, in: query, schema: {type: boolean}, description: "Begin with the last key."}
         - name: Prefer
           in: header
           schema: {type: string, example: end-line}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/parse"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/present/display"
@@ -130,7 +131,7 @@ func (d *listing) read(s *store, keys client.Range) error {
 	for valueBytes := 0; ; {
 		var records []client.Record
 		if err := s.audited(scanCall(s.Name, keys), func() (err error) {
-			records, token, err = s.db.ScanPage(s.ctx, keys, token, client.Namespace(s.Name))
+			records, token, err = s.db.ScanPage(s.ctx, keys, token, client.Namespace(s.Name), clientopt.NodePages())
 			return err
 		}); err != nil {
 			return err

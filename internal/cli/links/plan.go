@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -256,7 +257,7 @@ func (e *end) mayHaveRecords(ctx context.Context) bool {
 		return true
 	}
 	defer c.Close()
-	records, more, err := c.ScanPage(ctx, client.Range{Prefix: []byte(e.Prefix), Limit: 1, KeysOnly: true}, nil, client.Namespace(e.Namespace))
+	records, more, err := c.ScanPage(ctx, client.Range{Prefix: []byte(e.Prefix), Limit: 1, KeysOnly: true}, nil, client.Namespace(e.Namespace), clientopt.NodePages())
 	return len(records)+len(more) > 0 || err != nil || e.Sends && e.mayHaveTombstones(ctx)
 }
 

@@ -27,7 +27,7 @@ transactions. In a plain namespace, each key is read with a quorum at some time 
 --timeout applies to each page, not to the whole scan. To copy records elsewhere, use kvctl export.
 
 A scan within one partition (see kvctl namespace set --partition) asks only the replicas of that
-partition, and can run in reverse. In a sharded namespace, every scan can run in reverse.`,
+partition.`,
 		Example: `  kvctl scan
   kvctl scan user/ --limit 20
   kvctl scan --start m --end n --keys-only
@@ -69,6 +69,6 @@ partition, and can run in reverse. In a sharded namespace, every scan can run in
 	f.AddSnapshots(cmd)
 	l.AddBounds(cmd)
 	l.AddLimit(cmd)
-	cmd.Flags().BoolVar(&reverse, "reverse", false, "begin with the last key; only within one partition, or in a sharded namespace")
+	cmd.Flags().BoolVar(&reverse, "reverse", false, "begin with the last key")
 	return cmd
 }

@@ -121,7 +121,7 @@ func (f *forecast) changes() (out []string) {
 		out = append(out, "commands and scripts that use keys of several partitions become slower, and some fail")
 	}
 	if f.old.Partition.Groups() && !f.wanted.Partition.IsKeyspace() {
-		out = append(out, "a scan in reverse must then stay within one partition of the new rule")
+		out = append(out, "the scans of a transaction must then stay within one partition of the new rule")
 	}
 	return out
 }

@@ -31,6 +31,7 @@ type Call struct {
 	Pinned        uint32 // see CommitRequest.namespace_id
 	Snapshot      uint64
 	PagesSnapshot *uint64
+	NodePages     bool
 	NoSnapshot    bool
 	Watch         Watch
 	// Err is set if the argument of an option is invalid.
@@ -57,6 +58,9 @@ func Raw() func(*Call) { return func(c *Call) { c.Raw, c.Watch.Raw = true, true 
 func PagesOfSnapshot(timestamp *uint64) func(*Call) {
 	return func(c *Call) { c.PagesSnapshot = timestamp }
 }
+
+// NodePages makes ScanPage return each page as a node has cut it, with the token of that node. Range.Limit then counts over all pages.
+func NodePages() func(*Call) { return func(c *Call) { c.NodePages = true } }
 
 // StartBy makes the own node begin a write by a time or never, and no other node is asked: see OwnNode. So the user of a port, who
 // repeats the write elsewhere after that time, is not overtaken by this attempt.

@@ -1,7 +1,6 @@
 package caspaxos
 
 import (
-	"math"
 	"strconv"
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
@@ -35,19 +34,6 @@ const (
 	Run
 	// Copy applies all Parts, which are puts and deletes of another namespace, with the versions and expiries that they have there.
 	Copy
-)
-
-// When is the condition of a change.
-type When uint8
-
-// The conditions.
-const (
-	Always When = iota
-	IfAbsent
-	IfPresent
-	IfVersion
-	// IfUnchanged is IfVersion, and the value must expire at the same time.
-	IfUnchanged
 )
 
 // Verdict is what became of a change. The numbers are part of the format of records.
@@ -93,6 +79,10 @@ const (
 	NeedsLock
 	// NamespaceFull is PartitionFull for the size limit of a namespace.
 	NamespaceFull
+	// ValueDiffers and OutOfBounds are ConditionFailed for IfEquals and IfWithin. RangeChanged is that for Change.Ranges.
+	ValueDiffers
+	OutOfBounds
+	RangeChanged
 )
 
 // Change is what a client wants done to a key.
@@ -105,6 +95,11 @@ type Change struct {
 	// the greatest one of the parts.
 	Version   record.Version
 	ExpiresAt int64
+	// Equals is for IfEquals, and Bounds for IfWithin.
+	Equals []byte
+	Bounds Bounds
+	// Ranges are further conditions of a Commit or a Lock. Its Program evaluates them.
+	Ranges []ScannedRange
 	// Value is for Put and Append, By for Add.
 	Value  []byte
 	By     int64
@@ -229,28 +224,13 @@ func (s *State) present() record.Record {
 	return s.rec
 }
 
-// meets reports whether the condition of a change is met.
-func (s *State) meets(c *Change) bool {
-	switch c.When {
-	case IfAbsent:
-		return !s.live
-	case IfPresent:
-		return s.live
-	case IfVersion:
-		return s.live && s.rec.Written() == c.Version
-	case IfUnchanged:
-		return s.live && s.rec.Written() == c.Version && s.rec.ExpiresAt == c.ExpiresAt
-	}
-	return true
-}
-
 // apply changes the key, unless the verdict is a refusal. at is the time of the change.
 func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, number int64) {
 	if s.found.NoRoom == NotWritable && c.Verb != Check {
 		return NotWritable, 0
 	}
-	if !s.meets(c) {
-		return ConditionFailed, 0
+	if refused := s.evaluate(c); refused != 0 {
+		return refused, 0
 	}
 	next, lifespans := record.Record{Kind: record.Value}, s.found.Lifespans
 	switch c.Verb {
@@ -291,7 +271,7 @@ func (s *State) apply(c *Change, version record.Version, at int64) (_ Verdict, n
 			if s.live {
 				old = s.rec.Payload
 			}
-			number, refused = sum(old, c.By)
+			number, refused = Sum(old, c.By)
 			next.Payload = strconv.AppendInt(nil, number, 10)
 		} else {
 			old := s.present().Payload
@@ -322,16 +302,4 @@ func (s *State) lacksRoom(value []byte) bool {
 		return v != 0
 	}
 	return !s.live || len(value) > len(s.rec.Payload)
-}
-
-// sum adds to a number in decimal digits.
-func sum(text []byte, by int64) (int64, Verdict) {
-	n, err := strconv.ParseInt(string(text), 10, 64)
-	switch {
-	case err != nil || string(strconv.AppendInt(nil, n, 10)) != string(text): // " 7", "+7" and "07" are text
-		return 0, NotANumber
-	case by > 0 && n > math.MaxInt64-by, by < 0 && n < math.MinInt64-by:
-		return 0, Overflow
-	}
-	return n + by, 0
 }

@@ -24,6 +24,9 @@ func (s *State) Execute(c *Change, version record.Version, rows Rows, replyBytes
 			return Outcome{Verdict: Declined}
 		}
 	}
+	if c.Step == Lock && len(c.Ranges) > 0 {
+		return row.lockWithRanges(c, version, rows)
+	}
 	if c.Step != NoStep || c.Verb == Settle || c.Verb == Restore {
 		return row.idempotent(c, version)
 	}

@@ -27,6 +27,8 @@ type Tx struct {
 	longReply bool
 	// mayLock is set if the program may run again as a large one.
 	mayLock bool
+	// request is the identifier of the transaction whose ranges are checked.
+	request uint64
 }
 
 // End ends the program with a verdict, unless it has ended before.
@@ -72,7 +74,7 @@ func (tx *Tx) Apply(c *Change) (o Outcome, ok bool) {
 func (tx *Tx) run(c *Change, replyBytes int) (o Outcome, wrote bool) {
 	if c.Verb == Run {
 		o.Verdict, o.Reply = c.Program(tx)
-	} else {
+	} else if o = tx.checkRanges(c); o.Verdict == Applied {
 		o = tx.applyAll(c.Parts)
 	}
 	switch {

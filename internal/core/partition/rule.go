@@ -11,6 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
@@ -129,6 +130,18 @@ func (r Rule) OfRange(start, end []byte) (partition []byte, ok bool) {
 	partition, prefix, ok := r.split(start)
 	if limit := record.PrefixEnd(prefix); !ok || limit != nil && (len(end) == 0 || bytes.Compare(end, limit) > 0) {
 		return nil, false
+	}
+	return partition, true
+}
+
+// OfRanges is OfRange for several ranges.
+func (r Rule) OfRanges(ranges []caspaxos.ScannedRange) (partition []byte, ok bool) {
+	for i, scanned := range ranges {
+		p, within := r.OfRange(scanned.Start, scanned.End)
+		if !within || (i > 0 && !bytes.Equal(p, partition)) {
+			return nil, false
+		}
+		partition = p
 	}
 	return partition, true
 }

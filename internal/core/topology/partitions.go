@@ -26,13 +26,13 @@ func (ns *Namespace) IsOnePartition() bool { return ns.Conditional && ns.Partiti
 // IsRow reports whether a key is written by the rounds of a partition's head, and has none of its own.
 func (ns *Namespace) IsRow(key []byte) bool { return ns.HasHeads() && !ns.Partition.IsHead(key) }
 
-// ErrNoPartition is the error of a scan in reverse whose keys do not share a partition.
+// ErrNoPartition is the error of a transaction whose scans do not stay within one partition.
 func (ns *Namespace) ErrNoPartition() error {
 	advice := "use a prefix that includes the partition key"
 	if !ns.Partition.Groups() {
 		advice = "convert it with " + ConvertCommand(ns.Name)
 	}
-	return Refuse(Invalid, "NOT_ONE_PARTITION", fmt.Sprintf("a scan in reverse must stay within one partition, and in namespace %s %s: %s", ns.Name, ns.Partition.Describe(), advice), "field", "reverse")
+	return Refuse(Invalid, "NOT_ONE_PARTITION", fmt.Sprintf("the scans of a transaction must all stay within the same partition, and in namespace %s %s: %s", ns.Name, ns.Partition.Describe(), advice), "field", "range")
 }
 
 // RegisterOf returns the key whose Paxos rounds write a key: the head of its partition, or the key itself.

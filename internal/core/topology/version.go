@@ -24,6 +24,8 @@ const (
 	VersionRedis8 = VersionConversions
 	// VersionShards: nodes know sharded namespaces, and the locks of transactions across partitions.
 	VersionShards = VersionConversions
+	// VersionConditions: proposers know the conditions on values and on ranges, and replicas scan several vnodes in reverse.
+	VersionConditions = VersionConversions
 	// MaxVersion is the highest one that this software supports.
 	MaxVersion = VersionConversions
 )

@@ -21,6 +21,8 @@ const (
 	MaxKeyBytes = 16 << 10
 	// MaxBytes is for all keys and values together.
 	MaxBytes = 4 << 20
+	// MaxScannedRecords is for all ranges together, since one round reads them again.
+	MaxScannedRecords = 1000
 )
 
 // Vote is what a key says of a transaction, as caspaxos.VoteOf returns it, or why it says nothing.

@@ -65,6 +65,7 @@ func (x *exchange) sendRecords(a arguments, keys client.Range) error {
 	if preference != "" {
 		x.w.Header().Set("Preference-Applied", preference)
 	}
+	a.options = append(a.options, clientopt.NodePages())
 	if preference != preferPage {
 		a.options = append(a.options, clientopt.PagesOfSnapshot(new(uint64)))
 	}

@@ -359,6 +359,7 @@ const sparsePageKeys = 100
 
 // scanStep is a scan that ends after a page with few keys.
 func scanStep(ctx context.Context, db *client.Client, wanted client.Range, interrupted func(last []byte), yield func(key, value []byte) bool, options []client.CallOption) error {
+	options = append(slices.Clip(options), clientopt.NodePages())
 	for token := []byte(nil); ; {
 		records, next, err := db.ScanPage(ctx, wanted, token, options...)
 		for _, rec := range records {

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -25,7 +26,8 @@ var errConverted = error(kverror.Errorf(codes.Unavailable, kverror.ReasonNotRead
 
 // Observer learns of the requests that a conversion could make fail. Its methods do not block.
 type Observer interface {
-	ObserveReverseScan(namespace string, start, end []byte)
+	// ObserveScannedRanges is called for the ranges of a transaction.
+	ObserveScannedRanges(namespace string, ranges []caspaxos.ScannedRange)
 	// ObserveQuorum is called for quorums that name a place.
 	ObserveQuorum(namespace string, q quorum.Spec)
 }

@@ -296,8 +296,10 @@ func TestScansOfAPartition(t *testing.T) {
 				t.Fatalf("%v: %v, want %v", r, got, want)
 			}
 		}
-		_, err := n.coord.Scan(t.Context(), &kvv1.ScanRequest{Prefix: []byte("p"), Reverse: true})
-		wantError(t, err, codes.InvalidArgument, "NOT_ONE_PARTITION")
+		page, err := n.coord.Scan(t.Context(), &kvv1.ScanRequest{Reverse: true, Limit: 1})
+		if err != nil || len(page.GetRecords()) != 1 || string(page.GetRecords()[0].GetKey()) != "q/1" {
+			t.Errorf("the last record of all partitions: %v, %v", page, err)
+		}
 	}
 	t.Run("conditional", func(t *testing.T) { withPartitions(t, test) })
 	t.Run("ordinary", func(t *testing.T) { run(t, 3, byPrefix, test) })

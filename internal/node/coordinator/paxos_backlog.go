@@ -55,14 +55,17 @@ func (b *backlog) leave(k namespacedKey, size int64) {
 }
 
 func (c *keyChange) sizeBytes() int64 {
-	size := changeBytes + len(c.Key) + len(c.Value) + len(c.program)
+	size := changeBytes + len(c.Key) + len(c.Value) + len(c.Equals) + len(c.program)
 	for _, keys := range [...][][]byte{c.keys, c.Secondaries} {
 		for _, key := range keys {
 			size += len(key)
 		}
 	}
 	for i := range c.Parts {
-		size += changeBytes/4 + len(c.Parts[i].Key) + len(c.Parts[i].Value)
+		size += changeBytes/4 + len(c.Parts[i].Key) + len(c.Parts[i].Value) + len(c.Parts[i].Equals)
+	}
+	for _, r := range c.Ranges {
+		size += len(r.Start) + len(r.End) + len(r.Digest)
 	}
 	return int64(size)
 }

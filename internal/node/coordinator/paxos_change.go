@@ -162,7 +162,7 @@ func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attem
 	if k.quorum, err = c.quorumOf("write_quorum", of.quorum, ns); err != nil {
 		return nil, err
 	}
-	if err := k.setCondition(when); err != nil {
+	if err := k.setCondition(when, t); err != nil {
 		return nil, err
 	}
 	asked := k.Change // as in all attempts
@@ -191,35 +191,6 @@ func (c *Coordinator) newChange(r *run, of mutation, when *kvv1.Condition, attem
 	return k, nil
 }
 
-// setCondition sets the condition of a change. nil is none.
-func (k *keyChange) setCondition(when *kvv1.Condition) error {
-	refuse := func(text string) error {
-		return kverror.Errorf(codes.InvalidArgument, kverror.ReasonBadRequest, "%s", text).With("field", "condition")
-	}
-	switch w := when.GetWhen().(type) {
-	case *kvv1.Condition_Absent:
-		if k.When = caspaxos.IfAbsent; !w.Absent {
-			return refuse("the condition has absent=false: to write only if the key has a value, use present=true")
-		}
-	case *kvv1.Condition_Present:
-		if k.When = caspaxos.IfPresent; !w.Present {
-			return refuse("the condition has present=false: to write only if the key has no value, use absent=true")
-		}
-	case *kvv1.Condition_Version:
-		k.When, k.Version = caspaxos.IfVersion, versionOf(w.Version)
-	case *kvv1.Condition_Unchanged:
-		k.When, k.Version, k.ExpiresAt = caspaxos.IfUnchanged, versionOf(w.Unchanged.GetVersion()), int64(w.Unchanged.GetExpiresAtMs())
-	default:
-		if when != nil {
-			return refuse("the condition is empty: want absent, present or a version")
-		}
-	}
-	if (k.When == caspaxos.IfVersion || k.When == caspaxos.IfUnchanged) && k.Version.IsZero() {
-		return refuse("the condition has an empty version: to write only if the key has no value, use absent")
-	}
-	return nil
-}
-
 // maxRequestID is how many bytes the identifier of a request may have.
 const maxRequestID = 64
 
@@ -230,6 +201,12 @@ func contents(of mutation, c caspaxos.Change) uint32 {
 	asked := []uint64{uint64(c.Version.Time), c.Version.Incarnation, uint64(of.by), of.ttlMillis}
 	if c.When == caspaxos.IfUnchanged {
 		asked = append(asked, uint64(c.ExpiresAt))
+	}
+	if c.When == caspaxos.IfWithin {
+		asked = append(asked, uint64(c.Bounds.Least), uint64(c.Bounds.Most))
+	}
+	if c.When == caspaxos.IfEquals {
+		asked = append(asked, xxhash.Sum64(c.Equals))
 	}
 	if c.KeepExpiry {
 		asked = append(asked, record.KeepsExpiry)

@@ -205,6 +205,7 @@ func changeProto(c caspaxos.Change) *replicav1.Change {
 		ExpiryAfter: c.Expiry.After, ExpiryAt: c.Expiry.At, KeepExpiry: c.KeepExpiry, MaxValue: uint32(c.MaxValue),
 		Transaction: transactionProto(c.Transaction), Sent: c.Sent,
 		Step: uint32(c.Step), Age: uint64(c.Age), Primary: c.Primary, Secondaries: c.Secondaries, Parts: topology.Convert(c.Parts, changeProto), ReadOnly: c.ReadOnly,
+		Equals: c.Equals, AtLeast: c.Bounds.Least, AtMost: c.Bounds.Most, Ranges: topology.Convert(c.Ranges, rangeProto),
 	}
 }
 
@@ -215,7 +216,16 @@ func changeFromProto(pb *replicav1.Change) caspaxos.Change {
 		MaxValue: int(pb.GetMaxValue()), Transaction: transactionOf(pb.GetTransaction()),
 		Sent: pb.GetSent(), Step: caspaxos.Step(pb.GetStep()), Age: hlc.Timestamp(pb.GetAge()), Primary: pb.GetPrimary(), Secondaries: pb.GetSecondaries(),
 		Parts: topology.Convert(pb.GetParts(), changeFromProto), ReadOnly: pb.GetReadOnly(),
+		Equals: pb.GetEquals(), Bounds: caspaxos.Bounds{Least: pb.GetAtLeast(), Most: pb.GetAtMost()}, Ranges: topology.Convert(pb.GetRanges(), rangeFromProto),
 	}
+}
+
+func rangeProto(r caspaxos.ScannedRange) *replicav1.ScannedRange {
+	return &replicav1.ScannedRange{Start: r.Start, End: r.End, Records: uint32(r.Records), Digest: r.Digest}
+}
+
+func rangeFromProto(pb *replicav1.ScannedRange) caspaxos.ScannedRange {
+	return caspaxos.ScannedRange{Start: pb.GetStart(), End: pb.GetEnd(), Records: int(pb.GetRecords()), Digest: pb.GetDigest()}
 }
 
 func decisionProto(d decision, withRecord bool) *replicav1.ProposeResult {

@@ -48,12 +48,13 @@ func (c *Coordinator) await(r *run, ns *topology.Namespace, key []byte, change *
 func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitResponse, error) {
 	all := &keyChange{named: tx.changes[0].named, trace: q.trace.about(tx.keys[0]), Change: caspaxos.Change{
 		Verb: caspaxos.Commit, Parts: make([]caspaxos.Change, len(tx.keys)), Transaction: tx.id, Sent: tx.changes[0].Sent, Age: hlc.Timestamp(q.GetAge()),
+		Ranges: tx.ranges,
 	}}
 	for i, change := range tx.changes {
 		all.Parts[i] = change.Change
 		all.Parts[i].Key = tx.keys[i]
 	}
-	if _, shared := tx.namespace.Partition.OfAll(tx.keys); !shared {
+	if _, shared := tx.partition(); !shared {
 		all.crosses, all.trace = true, nil
 	}
 	d, err := r.c.await(r, tx.namespace, tx.head, all)
@@ -229,13 +230,18 @@ type programHost interface {
 	builtIn(*keyChange) caspaxos.Program
 }
 
-// bindPrograms gives the changes with the verb Run their programs, which can run until cancel is called.
+// bindPrograms gives the changes with the verb Run, or with ranges, their programs, which can run until cancel is called.
 func (o *paxosRound) bindPrograms(host programHost) (cancel context.CancelFunc) {
 	var ctx context.Context
 	var shared *Tx // they run one after the other
 	cancel = func() {}
 	for i, c := range o.changes {
 		switch {
+		case len(c.Ranges) > 0:
+			o.moveToPool()
+			o.asked[i].Program = func(tx *caspaxos.Tx) (caspaxos.Verdict, []byte) {
+				return o.c.compareRanges(c.Ranges, tx, host.rowsOf(tx)), nil
+			}
 		case c.Verb != caspaxos.Run:
 		case c.program == nil:
 			o.asked[i].Program = host.builtIn(c)

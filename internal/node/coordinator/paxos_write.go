@@ -180,6 +180,15 @@ func (c *Coordinator) refusal(d decision, ns *topology.Namespace, name string) e
 			return refuse(kverror.ReasonConditionFailed, "%s refused when it was first sent; now the key %s", name, has)
 		}
 		return refuse(kverror.ReasonConditionFailed, "%s refused: the key %s", name, has)
+	case caspaxos.ValueDiffers, caspaxos.OutOfBounds:
+		has := "has no value"
+		if now.GetFound() {
+			has = "has the value " + strconv.Quote(string(clipped(partition.Shown(d.Present.Payload))))
+		}
+		if d.Repeated {
+			return refuse(kverror.ReasonConditionFailed, "%s refused by its condition when it was first sent; now the key %s", name, has)
+		}
+		return refuse(kverror.ReasonConditionFailed, "%s refused by its condition: the key %s", name, has)
 	case caspaxos.NoValue:
 		return kverror.Errorf(codes.NotFound, kverror.ReasonKeyNotFound, "the key has no value, so there is no TTL to change")
 	case caspaxos.NotANumber:

@@ -259,9 +259,6 @@ func (s *scan) round() error {
 	if err != nil {
 		return err
 	}
-	if s.req.GetReverse() {
-		parts = s.splitParts(asked)
-	}
 	if err := s.ask(t, ns, parts); err != nil {
 		return err
 	}

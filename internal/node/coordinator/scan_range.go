@@ -11,7 +11,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
 
@@ -23,44 +22,25 @@ func (s *scan) selectRange() error {
 		s.end = rule.UserEnd(s.end)
 	}
 	p, within := rule.OfRange(s.start, s.end)
-	mayReverse := within || rule.IsKeyspace()
-	if s.req.GetReverse() && mayReverse && s.c.cfg.Observer != nil {
-		s.c.cfg.Observer.ObserveReverseScan(s.ns.Name, s.start, s.end)
-	}
-	switch {
-	case within:
+	if within {
 		s.head, s.digests = partition.HeadKey(p), true
 		s.vnodes = []uint32{t.VnodeOf(s.ns, s.head)}
 		if sampled() {
 			s.c.drawPartition(s.ns, s.head, false)
 		}
-	case s.req.GetReverse() && !mayReverse && (len(s.end) == 0 || bytes.Compare(s.start, s.end) < 0):
-		return kverror.AsError(s.ns.ErrNoPartition())
-	default:
-		s.vnodes = t.VnodesOf(s.ns)
+		return nil
+	}
+	s.vnodes = t.VnodesOf(s.ns)
+	if s.req.GetReverse() {
+		return needConditions(t, "a scan in reverse over several partitions")
 	}
 	return nil
-}
-
-// splitParts returns a part for each vnode of each node, and puts these into vnodes. A replica reads only one vnode at a time in reverse.
-func (s *scan) splitParts(vnodes []asked) (parts []*part) {
-	for at, v := range s.vnodes {
-		own := topology.Convert(vnodes[at].parts, func(p *part) *part {
-			if slices.Contains(p.full, v) {
-				return &part{node: p.node, full: []uint32{v}}
-			}
-			return &part{node: p.node, header: []uint32{v}}
-		})
-		vnodes[at].parts = own
-		parts = append(parts, own...)
-	}
-	return parts
 }
 
 // skipThrough removes a key from the range, and all that precede it.
 func (s *scan) skipThrough(key []byte) {
 	if s.req.GetReverse() {
-		if len(key) > 0 && bytes.Compare(key, s.end) < 0 {
+		if len(key) > 0 && (len(s.end) == 0 || bytes.Compare(key, s.end) < 0) {
 			s.end = key
 		}
 	} else if bytes.Compare(key, s.start) >= 0 {

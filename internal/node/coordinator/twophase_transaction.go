@@ -130,6 +130,9 @@ func (tx *crossTransaction) claim(heads [][]byte) bool {
 func (tx *crossTransaction) bind(job *crossJob) {
 	c := tx.c
 	job.Run = func(rows *twophase.Rows) (caspaxos.Verdict, []byte) {
+		if ranges := job.Request.Ranges; len(ranges) > 0 {
+			return c.compareRanges(ranges, rows.Tx, rows), nil
+		}
 		if job.program == nil {
 			return readKeys(rows, job.Keys)
 		}

@@ -41,6 +41,7 @@ type commitRequest struct {
 	done   func(*kvv1.CommitResponse, error)
 	trace  *trace
 	// operations has for each key the index of its last operation, conditions that of the one with its condition.
+	// Both are -1 for a key that only guards the ranges.
 	operations, conditions []int
 }
 
@@ -79,7 +80,7 @@ func (q *commitRequest) execute(r *run, answer func(*kvv1.CommitResponse, error)
 		answer(q.commitInRound(r, tx))
 		return
 	}
-	// 2. Lock all keys in parallel. From here on, a client that disconnects must not leave locks behind.
+	// 2. Lock all keys in parallel, and a key that guards ranges after them. From here on, a client that disconnects must not leave locks behind.
 	r.ctx = context.Background()
 	results := tx.lockAll(r)
 	// 3. Count the votes.
@@ -127,6 +128,9 @@ type txnAttempt struct {
 	changes   []*keyChange
 	// head is that of the partition of all keys, or that of the first key in a sharded namespace. Otherwise it is nil.
 	head []byte
+	// ranges are those that the client has scanned. guard is the index of a key in their partition, or -1 if there is no range.
+	ranges []caspaxos.ScannedRange
+	guard  int
 
 	// votes and receipts are those of the keys, as countVotes has seen them. failure is why one of them was missing.
 	votes    []txn.Vote
@@ -163,18 +167,20 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	if err != nil {
 		return nil, err
 	}
-	tx := &txnAttempt{c: c, namespace: ns, trace: q.trace}
+	tx := &txnAttempt{c: c, namespace: ns, trace: q.trace, guard: -1}
 	if tx.keys, err = q.group(); err != nil {
+		return nil, err
+	}
+	if err := q.addRanges(tx, t); err != nil {
+		return nil, err
+	}
+	if err := checkKeys("operations", tx.keys); err != nil {
 		return nil, err
 	}
 	all := xxhash.New()
 	all.Write(binary.BigEndian.AppendUint32(nil, ns.ID)) // the same request in another namespace is another transaction
 	for i, key := range tx.keys {
-		of, err := c.mutationOf(q.GetOperations()[q.operations[i]], q.GetRaw(), t, ns)
-		var change *keyChange
-		if err == nil {
-			change, err = c.newChange(r, of, q.GetOperations()[q.conditions[i]].GetCondition(), q.GetAttempt(), t, ns)
-		}
+		change, err := q.changeOf(r, i, t, ns)
 		if err != nil {
 			return nil, aboutKey(err, key, q.operations[i])
 		}
@@ -182,9 +188,10 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 		tx.changes = append(tx.changes, change)
 		c.noteKey(ns, key, true)
 	}
+	hashRanges(all, tx.ranges)
 	id := tx.changes[0].Transaction
 	id.Contents = uint32(all.Sum64())
-	if p, shared := ns.Partition.OfAll(tx.keys); shared {
+	if p, shared := tx.partition(); shared {
 		q.trace.add(kvv1.TraceEvent_KIND_RECEIVED, "", "transaction over %d keys of one partition of namespace %s: one round with a majority of N=%d", len(tx.keys), ns.Name, ns.N)
 		tx.id, tx.head = id, partition.HeadKey(p)
 		return tx, nil
@@ -208,11 +215,26 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	return tx, tx.init(r, id, hlc.Timestamp(q.GetAge()))
 }
 
-// group checks the limits, and returns the keys in the order in which they are first named.
+// changeOf returns the change of the key with an index.
+func (q *commitRequest) changeOf(r *run, i int, t *topology.Topology, ns *topology.Namespace) (*keyChange, error) {
+	if q.operations[i] < 0 {
+		return r.c.newChange(r, mutation{verb: caspaxos.Check}, nil, q.GetAttempt(), t, ns)
+	}
+	of, err := r.c.mutationOf(q.GetOperations()[q.operations[i]], q.GetRaw(), t, ns)
+	if err != nil {
+		return nil, err
+	}
+	return r.c.newChange(r, of, q.GetOperations()[q.conditions[i]].GetCondition(), q.GetAttempt(), t, ns)
+}
+
+// group checks the size, and returns the keys in the order in which they are first named. It leaves the checks of ranges out.
 func (q *commitRequest) group() (keys [][]byte, _ error) {
 	places, size := map[string]int{}, 0
 	for i, op := range q.GetOperations() {
-		size += len(op.GetKey()) + len(op.GetValue())
+		size += sizeOf(op)
+		if checksRange(op) {
+			continue
+		}
 		at, named := places[string(op.GetKey())]
 		if !named {
 			places[string(op.GetKey())] = len(keys)
@@ -232,9 +254,6 @@ func (q *commitRequest) group() (keys [][]byte, _ error) {
 			return nil, aboutKey(errEmptyCheck, op.GetKey(), q.operations[at])
 		}
 		return nil, aboutKey(kverror.Errorf(codes.InvalidArgument, "DUPLICATE_KEY", "it is named twice: %s", why).With("field", "operations"), op.GetKey(), i)
-	}
-	if err := checkKeys("operations", keys); err != nil {
-		return nil, err
 	}
 	if size > txn.MaxBytes {
 		return nil, badRequest("operations", size, txn.MaxBytes, "the keys and values have %d bytes together: the limit of a transaction is %d MiB", size, txn.MaxBytes>>20)
@@ -294,6 +313,9 @@ func (tx *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) err
 			return nil
 		}
 		change.Step, change.Age, change.withdrawn, change.ReadOnly = caspaxos.Lock, cmp.Or(age, id.Since), &tx.aborted, !writes
+		if i == tx.guard {
+			change.Ranges = tx.ranges
+		}
 		if i == 0 {
 			change.Secondaries = tx.keys[1:]
 		} else {
@@ -309,14 +331,36 @@ func (tx *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) err
 	return nil
 }
 
-// lockAll locks all keys at the same time. It returns when all have answered, or one has refused.
+// lockAll locks all keys at the same time, except that the guard of ranges follows the others (rule 9).
 func (tx *txnAttempt) lockAll(r *run) []lockResult {
-	tx.mu.results, tx.mu.missing = make([]lockResult, len(tx.keys)), len(tx.keys)
-	enough := make(chan struct{}, len(tx.keys))
-	for i := range tx.keys {
-		tx.mu.results[i] = lockResult{Vote: txn.Vote{Err: context.DeadlineExceeded}, sent: true}
-	}
+	tx.mu.results = make([]lockResult, len(tx.keys))
+	guardsLast := tx.guard >= 0 && !mutant.On("guard-locked-at-once")
+	first := make([]int, 0, len(tx.keys))
 	for i, change := range tx.changes {
+		tx.mu.results[i] = lockResult{Vote: txn.Vote{Err: context.DeadlineExceeded}, sent: change.Sent}
+		if i != tx.guard || !guardsLast {
+			first = append(first, i)
+		}
+	}
+	results := tx.lock(r, first)
+	if !guardsLast || !tx.mayLockGuard(r, results) {
+		return results
+	}
+	return tx.lock(r, []int{tx.guard})
+}
+
+// lock locks the keys with some indexes at the same time. It returns the results of all keys when these have answered, or one has refused.
+// REQUIRES: all keys of earlier calls have answered.
+func (tx *txnAttempt) lock(r *run, indexes []int) []lockResult {
+	enough := make(chan struct{}, len(indexes))
+	tx.mu.Lock()
+	tx.mu.missing = len(indexes)
+	for _, i := range indexes {
+		tx.mu.results[i].sent = true
+	}
+	tx.mu.Unlock()
+	for _, i := range indexes {
+		change := tx.changes[i]
 		change.answer = func(d decision, err error) {
 			if tx.onLockResult(i, lockResult{txn.Vote{Outcome: d.Outcome, Err: err}, d.receipt, change.Sent, true}) {
 				enough <- struct{}{}
@@ -331,7 +375,7 @@ func (tx *txnAttempt) lockAll(r *run) []lockResult {
 	return slices.Clone(tx.mu.results)
 }
 
-// onLockResult records the result of a key, and reports whether lockAll can return.
+// onLockResult records the result of a key, and reports whether lock can return.
 func (tx *txnAttempt) onLockResult(i int, a lockResult) bool {
 	tx.mu.Lock()
 	tx.mu.results[i] = a
@@ -426,9 +470,18 @@ func (tx *txnAttempt) unlockKey(i int, a lockResult) {
 // abortError returns the error for the client of an aborted transaction.
 func (q *commitRequest) abortError(tx *txnAttempt) error {
 	for i, v := range tx.votes {
-		if why := q.c.refusal(decision{Outcome: v.Outcome}, tx.namespace, "transaction"); why != nil && v.Verdict == caspaxos.ConditionFailed {
+		why := q.c.refusal(decision{Outcome: v.Outcome}, tx.namespace, "transaction")
+		switch {
+		case v.Verdict == caspaxos.RangeChanged:
+			return errRangeChanged()
+		case v.Verdict == caspaxos.TooLarge:
+			return errTooLarge(caspaxos.Commit, q.c.cfg.Fence.Topology(), tx.namespace)
+		case why == nil:
+		case q.operations[i] < 0:
+			return why
+		case v.Verdict.IsUnmetCondition():
 			return aboutKey(why, tx.keys[i], q.conditions[i])
-		} else if why != nil {
+		default:
 			return aboutKey(why, tx.keys[i], q.operations[i])
 		}
 	}
@@ -455,7 +508,9 @@ func (q *commitRequest) response(tx *txnAttempt) (*kvv1.CommitResponse, error) {
 			lost := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "the transaction is done, but the result of this operation is no longer known: read the key")
 			return nil, aboutKey(lost.With("final", true), tx.keys[i], q.operations[i])
 		}
-		resp.Numbers[q.operations[i]] = v.Number
+		if q.operations[i] >= 0 {
+			resp.Numbers[q.operations[i]] = v.Number
+		}
 	}
 	if resp.Receipt = tx.receipts[0]; resp.Receipt == nil { // its lock was only found by tryAbort
 		t, need := q.c.cfg.Fence.Topology(), uint32(quorum.Majority.Need(tx.namespace.N))

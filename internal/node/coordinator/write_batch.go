@@ -42,9 +42,14 @@ func (c *Coordinator) EvictRecords(ctx context.Context, ns *topology.Namespace, 
 func writesOf(verb string, ops []*kvv1.BatchOperation) admission.Demand {
 	d := admission.Demand{Kind: admission.Put, Verb: verb, Keys: max(len(ops), 1), MemoryBytes: len(ops) * admission.KeyBytes}
 	for _, op := range slices.Backward(ops) {
-		d.Key, d.Bytes, d.Adds = op.GetKey(), d.Bytes+len(op.GetKey())+len(op.GetValue()), d.Adds || !op.GetDelete()
+		d.Key, d.Bytes, d.Adds = op.GetKey(), d.Bytes+sizeOf(op), d.Adds || !op.GetDelete()
 	}
 	return d
+}
+
+// sizeOf returns the bytes of the key and the values in an operation.
+func sizeOf(op *kvv1.BatchOperation) int {
+	return len(op.GetKey()) + len(op.GetValue()) + len(op.GetCondition().GetEquals())
 }
 
 // batch has the time of DeleteUpTo in flushedUntil, and otherwise 0.

@@ -314,7 +314,7 @@ func (c *copier) scanPage(ctx context.Context) error {
 	if err := c.awaitSpace(ctx); err != nil {
 		return err
 	}
-	options := []client.CallOption{client.Namespace(c.source.Name), clientopt.Raw(), clientopt.ByVnodes()}
+	options := []client.CallOption{client.Namespace(c.source.Name), clientopt.Raw(), clientopt.ByVnodes(), clientopt.NodePages()}
 	if !c.source.Conditional {
 		options = append(options, client.R(strconv.Itoa(c.source.Cover().Any())), client.Repair(client.RepairBlocking))
 	}

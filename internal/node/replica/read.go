@@ -143,6 +143,8 @@ func (f *frame) scan(c *replicav1.Call, op *replicav1.Scan) (*replicav1.Reply, e
 	} else if len(vnodes) == 1 && (op.GetDigest() || op.GetReverse()) { // a client scans a partition; all other scans yield to requests
 		keys := storage.Range{Place: storage.Place{Namespace: op.GetNamespace(), Vnode: vnodes[0]}, Start: op.GetStart(), End: op.GetEnd(), Reverse: op.GetReverse()}
 		err = source.ScanRange(keys, func(key, rec []byte) bool { return visit(vnodes[0], key, rec) })
+	} else if op.GetReverse() {
+		err = l.scanInReverse(source, op, vnodes, visit)
 	} else {
 		err = source.ScanFew(op.GetNamespace(), vnodes, op.GetStart(), op.GetEnd(), l.limit+1, visit) // one more shows that it is truncated
 	}

@@ -49,6 +49,6 @@ for rule in key none; do
 	[ "$(kvctl scan -n $rule | cksum)" = "$(kvctl scan -n shop | cksum)" ]
 done
 [ "$(kvctl scan -n none --reverse --keys-only | xargs)" = 'bob/2 bob/1 ann/4 ann/3' ]
-says 'within one partition' kvctl scan -n key --reverse
+[ "$(kvctl scan -n key --reverse --keys-only)" = "$(kvctl scan -n key --keys-only | tac)" ]
 `)
 }

@@ -2,6 +2,7 @@ package regions
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -112,8 +113,15 @@ func TestAConversionIsRefusedForEachRequestThatWouldFail(t *testing.T) {
 			return c.keepSending([]string{"EVAL", "return redis.call('RANDOMKEY')", "0"})
 		}, "tag", "DBSIZE within"},
 		"empty queue": {redis([]string{"LPOP", "queue"}), "key", "collections need a partition rule other than key). With --shards, every request continues to work. With --partition"},
-		"reverse scan": {library(func(ctx context.Context, c *client.Client) error {
-			_, _, err := c.ScanPage(ctx, client.Range{Prefix: []byte("user/7/")}, nil, client.Reverse())
+		"scan in a transaction": {library(func(ctx context.Context, c *client.Client) error {
+			err := c.Transaction(ctx, func(tx *client.Transaction) error {
+				_, err := tx.Scan(ctx, client.Range{Prefix: []byte("user/7/")})
+				tx.Increment([]byte("user/7/scans"), 1)
+				return err
+			})
+			if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == "NOT_ONE_PARTITION" { // after the forced conversion
+				return nil
+			}
 			return err
 		}), "tag", "--partition prefix:/:2"},
 		"call of Redis": {library(func(ctx context.Context, c *client.Client) error {

@@ -58,7 +58,7 @@ var needs = map[string]need{
 	// Their results tell something of the value.
 	kvv1.KVService_Increment_FullMethodName: {callers: withRight, right: topology.Read | topology.Write},
 	kvv1.KVService_Append_FullMethodName:    {callers: withRight, right: topology.Read | topology.Write},
-	kvv1.KVService_Commit_FullMethodName:    {callers: withRight, right: topology.Read | topology.Write},
+	kvv1.KVService_Commit_FullMethodName:    {callers: withRight, right: topology.Read},
 	// It sets versions, with which a record could outlive all later writes.
 	kvv1.KVService_Restore_FullMethodName: {callers: withRight, right: topology.Operate},
 	// The coordinator shows users only the traces of their own requests: see MaySee.
@@ -189,7 +189,7 @@ func operation(call *kvv1.SessionCall) (method string, _ request, _ topology.Rig
 	case *kvv1.SessionCall_Append:
 		return "Append", r.Append, topology.Read | topology.Write
 	case *kvv1.SessionCall_Commit:
-		return "Commit", r.Commit, topology.Read | topology.Write
+		return "Commit", r.Commit, topology.Read | furtherRights(r.Commit)
 	case *kvv1.SessionCall_GetAll:
 		return "GetAll", r.GetAll, topology.Read
 	case *kvv1.SessionCall_Redis:
@@ -220,6 +220,11 @@ func furtherRights(request any) topology.Rights {
 		}
 	case *kvv1.RedisRequest:
 		if r.GetWrites() {
+			return topology.Write
+		}
+	case *kvv1.CommitRequest:
+		onlyChecks := !slices.ContainsFunc(r.GetOperations(), func(op *kvv1.BatchOperation) bool { return !op.GetCheck() })
+		if !onlyChecks || len(r.GetOperations()) == 0 {
 			return topology.Write
 		}
 	case *kvv1.BatchRequest:

@@ -1,6 +1,7 @@
 package crossing
 
 import (
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
@@ -30,18 +31,19 @@ func (s *Sampler) ObserveCall(namespace string, key []byte, p *engine.Program) {
 	})
 }
 
-// ObserveReverseScan notes a scan in reverse of the keys in [start, end).
-func (s *Sampler) ObserveReverseScan(namespace string, start, end []byte) {
+// ObserveScannedRanges notes a transaction that has scanned some ranges.
+func (s *Sampler) ObserveScannedRanges(namespace string, ranges []caspaxos.ScannedRange) {
 	m := s.of(namespace)
 	if m == nil {
 		return
 	}
 	m.observed.Add(1)
-	m.note(func() string { return "scan in reverse" }, start, func(rule partition.Rule) verdict {
-		if _, within := rule.OfRange(start, end); within || rule.IsKeyspace() {
+	start := ranges[0].Start
+	m.note(func() string { return "scan in a transaction" }, start, func(rule partition.Rule) verdict {
+		if _, within := rule.OfRanges(ranges); within || rule.IsKeyspace() {
 			return verdict{}
 		}
-		return verdict{failure: "its range must stay within one partition", keys: [][]byte{start}}
+		return verdict{failure: "its ranges must stay within one partition", keys: [][]byte{start}}
 	})
 }
 

@@ -284,7 +284,7 @@ func (x TraceEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TraceEvent_Kind.Descriptor instead.
 func (TraceEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35, 0}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{37, 0}
 }
 
 // Version orders the writes of one key. The greatest one wins.
@@ -503,6 +503,9 @@ type Condition struct {
 	//	*Condition_Present
 	//	*Condition_Version
 	//	*Condition_Unchanged
+	//	*Condition_Equals
+	//	*Condition_Bounds
+	//	*Condition_RangeUnchanged
 	When          isCondition_When `protobuf_oneof:"when"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -581,6 +584,33 @@ func (x *Condition) GetUnchanged() *Unchanged {
 	return nil
 }
 
+func (x *Condition) GetEquals() []byte {
+	if x != nil {
+		if x, ok := x.When.(*Condition_Equals); ok {
+			return x.Equals
+		}
+	}
+	return nil
+}
+
+func (x *Condition) GetBounds() *Bounds {
+	if x != nil {
+		if x, ok := x.When.(*Condition_Bounds); ok {
+			return x.Bounds
+		}
+	}
+	return nil
+}
+
+func (x *Condition) GetRangeUnchanged() *RangeUnchanged {
+	if x != nil {
+		if x, ok := x.When.(*Condition_RangeUnchanged); ok {
+			return x.RangeUnchanged
+		}
+	}
+	return nil
+}
+
 type isCondition_When interface {
 	isCondition_When()
 }
@@ -605,6 +635,21 @@ type Condition_Unchanged struct {
 	Unchanged *Unchanged `protobuf:"bytes,4,opt,name=unchanged,proto3,oneof"`
 }
 
+type Condition_Equals struct {
+	// The key has a value, which consists of exactly these bytes.
+	Equals []byte `protobuf:"bytes,5,opt,name=equals,proto3,oneof"`
+}
+
+type Condition_Bounds struct {
+	// The value is a number within some bounds.
+	Bounds *Bounds `protobuf:"bytes,6,opt,name=bounds,proto3,oneof"`
+}
+
+type Condition_RangeUnchanged struct {
+	// Only for a check of Commit, whose key is then the start of the range, and may be empty.
+	RangeUnchanged *RangeUnchanged `protobuf:"bytes,7,opt,name=range_unchanged,json=rangeUnchanged,proto3,oneof"`
+}
+
 func (*Condition_Absent) isCondition_When() {}
 
 func (*Condition_Present) isCondition_When() {}
@@ -612,6 +657,134 @@ func (*Condition_Present) isCondition_When() {}
 func (*Condition_Version) isCondition_When() {}
 
 func (*Condition_Unchanged) isCondition_When() {}
+
+func (*Condition_Equals) isCondition_When() {}
+
+func (*Condition_Bounds) isCondition_When() {}
+
+func (*Condition_RangeUnchanged) isCondition_When() {}
+
+// Bounds is a condition on the number that a key has before the write, in the form of
+// IncrementRequest. A key without a value counts as 0. Any other value fails with NOT_A_NUMBER.
+type Bounds struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	AtLeast       *int64                 `protobuf:"zigzag64,1,opt,name=at_least,json=atLeast,proto3,oneof" json:"at_least,omitempty"`
+	AtMost        *int64                 `protobuf:"zigzag64,2,opt,name=at_most,json=atMost,proto3,oneof" json:"at_most,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Bounds) Reset() {
+	*x = Bounds{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Bounds) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Bounds) ProtoMessage() {}
+
+func (x *Bounds) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Bounds.ProtoReflect.Descriptor instead.
+func (*Bounds) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Bounds) GetAtLeast() int64 {
+	if x != nil && x.AtLeast != nil {
+		return *x.AtLeast
+	}
+	return 0
+}
+
+func (x *Bounds) GetAtMost() int64 {
+	if x != nil && x.AtMost != nil {
+		return *x.AtMost
+	}
+	return 0
+}
+
+// RangeUnchanged is the condition that a range has the same records as when it was scanned. The
+// ranges of a transaction may have 1,000 records together. They must be within one partition,
+// unless the namespace is sharded.
+type RangeUnchanged struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key before which the range ends. Empty means no end.
+	End []byte `protobuf:"bytes,1,opt,name=end,proto3" json:"end,omitempty"`
+	// How many records the range has.
+	Records uint32 `protobuf:"varint,2,opt,name=records,proto3" json:"records,omitempty"`
+	// The SHA-256 of those records, in ascending order of their keys. Each is written as four
+	// big-endian numbers of 64 bits, and then its key: the length of the key, the timestamp and the
+	// incarnation of the version, and expires_at_ms.
+	Digest        []byte `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RangeUnchanged) Reset() {
+	*x = RangeUnchanged{}
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RangeUnchanged) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RangeUnchanged) ProtoMessage() {}
+
+func (x *RangeUnchanged) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RangeUnchanged.ProtoReflect.Descriptor instead.
+func (*RangeUnchanged) Descriptor() ([]byte, []int) {
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RangeUnchanged) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *RangeUnchanged) GetRecords() uint32 {
+	if x != nil {
+		return x.Records
+	}
+	return 0
+}
+
+func (x *RangeUnchanged) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
 
 // Unchanged is a condition on the whole record. The version alone stays the same when only the
 // expiry changes.
@@ -626,7 +799,7 @@ type Unchanged struct {
 
 func (x *Unchanged) Reset() {
 	*x = Unchanged{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[3]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +811,7 @@ func (x *Unchanged) String() string {
 func (*Unchanged) ProtoMessage() {}
 
 func (x *Unchanged) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[3]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +824,7 @@ func (x *Unchanged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unchanged.ProtoReflect.Descriptor instead.
 func (*Unchanged) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{3}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Unchanged) GetVersion() *Version {
@@ -687,7 +860,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[4]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -699,7 +872,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[4]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -712,7 +885,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{4}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Attempt) GetRequestId() []byte {
@@ -768,7 +941,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[5]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -780,7 +953,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[5]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -793,7 +966,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{5}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PutRequest) GetNamespace() string {
@@ -896,7 +1069,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[6]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -908,7 +1081,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[6]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -921,7 +1094,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{6}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PutResponse) GetReceipt() *Receipt {
@@ -956,7 +1129,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[7]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -968,7 +1141,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[7]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -981,7 +1154,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{7}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetRequest) GetNamespace() string {
@@ -1074,7 +1247,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[8]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1259,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[8]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1272,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{8}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetResponse) GetFound() bool {
@@ -1149,7 +1322,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[9]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1334,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[9]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1347,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{9}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DeleteRequest) GetNamespace() string {
@@ -1256,7 +1429,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[10]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1268,7 +1441,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[10]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1281,7 +1454,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{10}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeleteResponse) GetReceipt() *Receipt {
@@ -1317,7 +1490,7 @@ type SetTTLRequest struct {
 
 func (x *SetTTLRequest) Reset() {
 	*x = SetTTLRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[11]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1329,7 +1502,7 @@ func (x *SetTTLRequest) String() string {
 func (*SetTTLRequest) ProtoMessage() {}
 
 func (x *SetTTLRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[11]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1342,7 +1515,7 @@ func (x *SetTTLRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTTLRequest.ProtoReflect.Descriptor instead.
 func (*SetTTLRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{11}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SetTTLRequest) GetNamespace() string {
@@ -1452,7 +1625,7 @@ type SetTTLResponse struct {
 
 func (x *SetTTLResponse) Reset() {
 	*x = SetTTLResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[12]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1464,7 +1637,7 @@ func (x *SetTTLResponse) String() string {
 func (*SetTTLResponse) ProtoMessage() {}
 
 func (x *SetTTLResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[12]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1477,7 +1650,7 @@ func (x *SetTTLResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTTLResponse.ProtoReflect.Descriptor instead.
 func (*SetTTLResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetTTLResponse) GetReceipt() *Receipt {
@@ -1508,7 +1681,7 @@ type IncrementRequest struct {
 
 func (x *IncrementRequest) Reset() {
 	*x = IncrementRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[13]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1520,7 +1693,7 @@ func (x *IncrementRequest) String() string {
 func (*IncrementRequest) ProtoMessage() {}
 
 func (x *IncrementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[13]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1533,7 +1706,7 @@ func (x *IncrementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncrementRequest.ProtoReflect.Descriptor instead.
 func (*IncrementRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *IncrementRequest) GetNamespace() string {
@@ -1610,7 +1783,7 @@ type IncrementResponse struct {
 
 func (x *IncrementResponse) Reset() {
 	*x = IncrementResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[14]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1795,7 @@ func (x *IncrementResponse) String() string {
 func (*IncrementResponse) ProtoMessage() {}
 
 func (x *IncrementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[14]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1808,7 @@ func (x *IncrementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncrementResponse.ProtoReflect.Descriptor instead.
 func (*IncrementResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *IncrementResponse) GetReceipt() *Receipt {
@@ -1671,7 +1844,7 @@ type AppendRequest struct {
 
 func (x *AppendRequest) Reset() {
 	*x = AppendRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[15]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1683,7 +1856,7 @@ func (x *AppendRequest) String() string {
 func (*AppendRequest) ProtoMessage() {}
 
 func (x *AppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[15]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1696,7 +1869,7 @@ func (x *AppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendRequest.ProtoReflect.Descriptor instead.
 func (*AppendRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AppendRequest) GetNamespace() string {
@@ -1773,7 +1946,7 @@ type AppendResponse struct {
 
 func (x *AppendResponse) Reset() {
 	*x = AppendResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[16]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1785,7 +1958,7 @@ func (x *AppendResponse) String() string {
 func (*AppendResponse) ProtoMessage() {}
 
 func (x *AppendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[16]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1798,7 +1971,7 @@ func (x *AppendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendResponse.ProtoReflect.Descriptor instead.
 func (*AppendResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AppendResponse) GetReceipt() *Receipt {
@@ -1839,7 +2012,7 @@ type BatchOperation struct {
 
 func (x *BatchOperation) Reset() {
 	*x = BatchOperation{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[17]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +2024,7 @@ func (x *BatchOperation) String() string {
 func (*BatchOperation) ProtoMessage() {}
 
 func (x *BatchOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[17]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +2037,7 @@ func (x *BatchOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchOperation.ProtoReflect.Descriptor instead.
 func (*BatchOperation) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *BatchOperation) GetKey() []byte {
@@ -1953,7 +2126,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[18]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2138,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[18]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2151,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BatchRequest) GetNamespace() string {
@@ -2041,7 +2214,7 @@ type BatchResult struct {
 
 func (x *BatchResult) Reset() {
 	*x = BatchResult{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[19]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2226,7 @@ func (x *BatchResult) String() string {
 func (*BatchResult) ProtoMessage() {}
 
 func (x *BatchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[19]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2239,7 @@ func (x *BatchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResult.ProtoReflect.Descriptor instead.
 func (*BatchResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BatchResult) GetError() *Error {
@@ -2094,7 +2267,7 @@ type BatchResponse struct {
 
 func (x *BatchResponse) Reset() {
 	*x = BatchResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[20]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2106,7 +2279,7 @@ func (x *BatchResponse) String() string {
 func (*BatchResponse) ProtoMessage() {}
 
 func (x *BatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[20]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2119,7 +2292,7 @@ func (x *BatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResponse.ProtoReflect.Descriptor instead.
 func (*BatchResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *BatchResponse) GetResults() []*BatchResult {
@@ -2163,7 +2336,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[21]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2175,7 +2348,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[21]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2188,7 +2361,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CommitRequest) GetNamespace() string {
@@ -2266,7 +2439,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[22]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2451,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[22]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2464,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CommitResponse) GetReceipt() *Receipt {
@@ -2327,7 +2500,7 @@ type GetAllRequest struct {
 
 func (x *GetAllRequest) Reset() {
 	*x = GetAllRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[23]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2339,7 +2512,7 @@ func (x *GetAllRequest) String() string {
 func (*GetAllRequest) ProtoMessage() {}
 
 func (x *GetAllRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[23]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2352,7 +2525,7 @@ func (x *GetAllRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAllRequest.ProtoReflect.Descriptor instead.
 func (*GetAllRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetAllRequest) GetNamespace() string {
@@ -2414,7 +2587,7 @@ type GetAllResponse struct {
 
 func (x *GetAllResponse) Reset() {
 	*x = GetAllResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[24]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2426,7 +2599,7 @@ func (x *GetAllResponse) String() string {
 func (*GetAllResponse) ProtoMessage() {}
 
 func (x *GetAllResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[24]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2439,7 +2612,7 @@ func (x *GetAllResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAllResponse.ProtoReflect.Descriptor instead.
 func (*GetAllResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetAllResponse) GetValues() []*GetResponse {
@@ -2464,7 +2637,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2476,7 +2649,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[25]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2489,7 +2662,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotRequest) GetNamespace() string {
@@ -2536,7 +2709,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2721,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[26]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2734,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SnapshotResponse) GetSnapshot() uint64 {
@@ -2590,7 +2763,7 @@ type ScanRequest struct {
 	// Lets the pages of a long scan grow beyond 10,000 records, the most that a batch may have, and
 	// beyond 1 MiB. That is faster.
 	LargePages bool `protobuf:"varint,12,opt,name=large_pages,json=largePages,proto3" json:"large_pages,omitempty"`
-	// Return the same records from the last key to the first. They must be within one partition.
+	// Return the same records from the last key to the first.
 	Reverse bool `protobuf:"varint,13,opt,name=reverse,proto3" json:"reverse,omitempty"`
 	// As in GetRequest.
 	Raw bool `protobuf:"varint,14,opt,name=raw,proto3" json:"raw,omitempty"`
@@ -2613,7 +2786,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2798,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[27]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2811,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ScanRequest) GetNamespace() string {
@@ -2789,7 +2962,7 @@ type ScanRecord struct {
 
 func (x *ScanRecord) Reset() {
 	*x = ScanRecord{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2801,7 +2974,7 @@ func (x *ScanRecord) String() string {
 func (*ScanRecord) ProtoMessage() {}
 
 func (x *ScanRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[28]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2814,7 +2987,7 @@ func (x *ScanRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRecord.ProtoReflect.Descriptor instead.
 func (*ScanRecord) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ScanRecord) GetKey() []byte {
@@ -2865,7 +3038,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +3050,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[29]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +3063,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RestoreRequest) GetNamespace() string {
@@ -2930,7 +3103,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2942,7 +3115,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[30]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2955,7 +3128,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RestoreResponse) GetEpoch() uint64 {
@@ -2979,7 +3152,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2991,7 +3164,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[31]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3004,7 +3177,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ScanResponse) GetRecords() []*ScanRecord {
@@ -3052,7 +3225,7 @@ type RedisRequest struct {
 
 func (x *RedisRequest) Reset() {
 	*x = RedisRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3064,7 +3237,7 @@ func (x *RedisRequest) String() string {
 func (*RedisRequest) ProtoMessage() {}
 
 func (x *RedisRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[32]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3077,7 +3250,7 @@ func (x *RedisRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedisRequest.ProtoReflect.Descriptor instead.
 func (*RedisRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RedisRequest) GetNamespace() string {
@@ -3131,7 +3304,7 @@ type RedisCommand struct {
 
 func (x *RedisCommand) Reset() {
 	*x = RedisCommand{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3143,7 +3316,7 @@ func (x *RedisCommand) String() string {
 func (*RedisCommand) ProtoMessage() {}
 
 func (x *RedisCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[33]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3156,7 +3329,7 @@ func (x *RedisCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedisCommand.ProtoReflect.Descriptor instead.
 func (*RedisCommand) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RedisCommand) GetWords() [][]byte {
@@ -3176,7 +3349,7 @@ type RedisResponse struct {
 
 func (x *RedisResponse) Reset() {
 	*x = RedisResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3361,7 @@ func (x *RedisResponse) String() string {
 func (*RedisResponse) ProtoMessage() {}
 
 func (x *RedisResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[34]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3374,7 @@ func (x *RedisResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedisResponse.ProtoReflect.Descriptor instead.
 func (*RedisResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RedisResponse) GetReply() []byte {
@@ -3225,7 +3398,7 @@ type TraceEvent struct {
 
 func (x *TraceEvent) Reset() {
 	*x = TraceEvent{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3237,7 +3410,7 @@ func (x *TraceEvent) String() string {
 func (*TraceEvent) ProtoMessage() {}
 
 func (x *TraceEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[35]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3250,7 +3423,7 @@ func (x *TraceEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceEvent.ProtoReflect.Descriptor instead.
 func (*TraceEvent) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *TraceEvent) GetAtUs() uint64 {
@@ -3292,7 +3465,7 @@ type TraceRequest struct {
 
 func (x *TraceRequest) Reset() {
 	*x = TraceRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3304,7 +3477,7 @@ func (x *TraceRequest) String() string {
 func (*TraceRequest) ProtoMessage() {}
 
 func (x *TraceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[36]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3317,7 +3490,7 @@ func (x *TraceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceRequest.ProtoReflect.Descriptor instead.
 func (*TraceRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{36}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *TraceRequest) GetTraceId() uint64 {
@@ -3345,7 +3518,7 @@ type TraceResponse struct {
 
 func (x *TraceResponse) Reset() {
 	*x = TraceResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3530,7 @@ func (x *TraceResponse) String() string {
 func (*TraceResponse) ProtoMessage() {}
 
 func (x *TraceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[37]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3543,7 @@ func (x *TraceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceResponse.ProtoReflect.Descriptor instead.
 func (*TraceResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{37}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TraceResponse) GetEvents() []*TraceEvent {
@@ -3430,7 +3603,7 @@ type SessionCall struct {
 
 func (x *SessionCall) Reset() {
 	*x = SessionCall{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3442,7 +3615,7 @@ func (x *SessionCall) String() string {
 func (*SessionCall) ProtoMessage() {}
 
 func (x *SessionCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[38]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3455,7 +3628,7 @@ func (x *SessionCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionCall.ProtoReflect.Descriptor instead.
 func (*SessionCall) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{38}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SessionCall) GetId() uint64 {
@@ -3733,7 +3906,7 @@ type PingRequest struct {
 
 func (x *PingRequest) Reset() {
 	*x = PingRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3745,7 +3918,7 @@ func (x *PingRequest) String() string {
 func (*PingRequest) ProtoMessage() {}
 
 func (x *PingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[39]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3758,7 +3931,7 @@ func (x *PingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingRequest.ProtoReflect.Descriptor instead.
 func (*PingRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{39}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PingRequest) GetWallMs() uint64 {
@@ -3780,7 +3953,7 @@ type PingResponse struct {
 
 func (x *PingResponse) Reset() {
 	*x = PingResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3792,7 +3965,7 @@ func (x *PingResponse) String() string {
 func (*PingResponse) ProtoMessage() {}
 
 func (x *PingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[40]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3805,7 +3978,7 @@ func (x *PingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResponse.ProtoReflect.Descriptor instead.
 func (*PingResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{40}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PingResponse) GetWallMs() uint64 {
@@ -3863,7 +4036,7 @@ type SessionReply struct {
 
 func (x *SessionReply) Reset() {
 	*x = SessionReply{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +4048,7 @@ func (x *SessionReply) String() string {
 func (*SessionReply) ProtoMessage() {}
 
 func (x *SessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[41]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4061,7 @@ func (x *SessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReply.ProtoReflect.Descriptor instead.
 func (*SessionReply) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{41}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SessionReply) GetId() uint64 {
@@ -4171,7 +4344,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[42]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4183,7 +4356,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[42]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4196,7 +4369,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{42}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SessionRequest) GetCalls() []*SessionCall {
@@ -4215,7 +4388,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[43]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4227,7 +4400,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[43]
+	mi := &file_kvasir_kv_v1_kv_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4240,7 +4413,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{43}
+	return file_kvasir_kv_v1_kv_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SessionResponse) GetReplies() []*SessionReply {
@@ -4273,13 +4446,26 @@ const file_kvasir_kv_v1_kv_proto_rawDesc = "" +
 	"\btrace_id\x18\n" +
 	" \x01(\x06R\atraceId\x12\x18\n" +
 	"\aregions\x18\v \x01(\tR\aregions\x12\x1b\n" +
-	"\tstrong_in\x18\f \x01(\tR\bstrongIn\"\xb5\x01\n" +
+	"\tstrong_in\x18\f \x01(\tR\bstrongIn\"\xc8\x02\n" +
 	"\tCondition\x12\x18\n" +
 	"\x06absent\x18\x01 \x01(\bH\x00R\x06absent\x12\x1a\n" +
 	"\apresent\x18\x02 \x01(\bH\x00R\apresent\x121\n" +
 	"\aversion\x18\x03 \x01(\v2\x15.kvasir.kv.v1.VersionH\x00R\aversion\x127\n" +
-	"\tunchanged\x18\x04 \x01(\v2\x17.kvasir.kv.v1.UnchangedH\x00R\tunchangedB\x06\n" +
-	"\x04when\"`\n" +
+	"\tunchanged\x18\x04 \x01(\v2\x17.kvasir.kv.v1.UnchangedH\x00R\tunchanged\x12\x18\n" +
+	"\x06equals\x18\x05 \x01(\fH\x00R\x06equals\x12.\n" +
+	"\x06bounds\x18\x06 \x01(\v2\x14.kvasir.kv.v1.BoundsH\x00R\x06bounds\x12G\n" +
+	"\x0frange_unchanged\x18\a \x01(\v2\x1c.kvasir.kv.v1.RangeUnchangedH\x00R\x0erangeUnchangedB\x06\n" +
+	"\x04when\"_\n" +
+	"\x06Bounds\x12\x1e\n" +
+	"\bat_least\x18\x01 \x01(\x12H\x00R\aatLeast\x88\x01\x01\x12\x1c\n" +
+	"\aat_most\x18\x02 \x01(\x12H\x01R\x06atMost\x88\x01\x01B\v\n" +
+	"\t_at_leastB\n" +
+	"\n" +
+	"\b_at_most\"T\n" +
+	"\x0eRangeUnchanged\x12\x10\n" +
+	"\x03end\x18\x01 \x01(\fR\x03end\x12\x18\n" +
+	"\arecords\x18\x02 \x01(\rR\arecords\x12\x16\n" +
+	"\x06digest\x18\x03 \x01(\fR\x06digest\"`\n" +
 	"\tUnchanged\x12/\n" +
 	"\aversion\x18\x01 \x01(\v2\x15.kvasir.kv.v1.VersionR\aversion\x12\"\n" +
 	"\rexpires_at_ms\x18\x02 \x01(\x04R\vexpiresAtMs\"T\n" +
@@ -4644,7 +4830,7 @@ func file_kvasir_kv_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_kv_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_kvasir_kv_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(ReadRepair)(0),           // 0: kvasir.kv.v1.ReadRepair
 	(Strength)(0),             // 1: kvasir.kv.v1.Strength
@@ -4653,160 +4839,164 @@ var file_kvasir_kv_v1_kv_proto_goTypes = []any{
 	(*Version)(nil),           // 4: kvasir.kv.v1.Version
 	(*Receipt)(nil),           // 5: kvasir.kv.v1.Receipt
 	(*Condition)(nil),         // 6: kvasir.kv.v1.Condition
-	(*Unchanged)(nil),         // 7: kvasir.kv.v1.Unchanged
-	(*Attempt)(nil),           // 8: kvasir.kv.v1.Attempt
-	(*PutRequest)(nil),        // 9: kvasir.kv.v1.PutRequest
-	(*PutResponse)(nil),       // 10: kvasir.kv.v1.PutResponse
-	(*GetRequest)(nil),        // 11: kvasir.kv.v1.GetRequest
-	(*GetResponse)(nil),       // 12: kvasir.kv.v1.GetResponse
-	(*DeleteRequest)(nil),     // 13: kvasir.kv.v1.DeleteRequest
-	(*DeleteResponse)(nil),    // 14: kvasir.kv.v1.DeleteResponse
-	(*SetTTLRequest)(nil),     // 15: kvasir.kv.v1.SetTTLRequest
-	(*SetTTLResponse)(nil),    // 16: kvasir.kv.v1.SetTTLResponse
-	(*IncrementRequest)(nil),  // 17: kvasir.kv.v1.IncrementRequest
-	(*IncrementResponse)(nil), // 18: kvasir.kv.v1.IncrementResponse
-	(*AppendRequest)(nil),     // 19: kvasir.kv.v1.AppendRequest
-	(*AppendResponse)(nil),    // 20: kvasir.kv.v1.AppendResponse
-	(*BatchOperation)(nil),    // 21: kvasir.kv.v1.BatchOperation
-	(*BatchRequest)(nil),      // 22: kvasir.kv.v1.BatchRequest
-	(*BatchResult)(nil),       // 23: kvasir.kv.v1.BatchResult
-	(*BatchResponse)(nil),     // 24: kvasir.kv.v1.BatchResponse
-	(*CommitRequest)(nil),     // 25: kvasir.kv.v1.CommitRequest
-	(*CommitResponse)(nil),    // 26: kvasir.kv.v1.CommitResponse
-	(*GetAllRequest)(nil),     // 27: kvasir.kv.v1.GetAllRequest
-	(*GetAllResponse)(nil),    // 28: kvasir.kv.v1.GetAllResponse
-	(*SnapshotRequest)(nil),   // 29: kvasir.kv.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),  // 30: kvasir.kv.v1.SnapshotResponse
-	(*ScanRequest)(nil),       // 31: kvasir.kv.v1.ScanRequest
-	(*ScanRecord)(nil),        // 32: kvasir.kv.v1.ScanRecord
-	(*RestoreRequest)(nil),    // 33: kvasir.kv.v1.RestoreRequest
-	(*RestoreResponse)(nil),   // 34: kvasir.kv.v1.RestoreResponse
-	(*ScanResponse)(nil),      // 35: kvasir.kv.v1.ScanResponse
-	(*RedisRequest)(nil),      // 36: kvasir.kv.v1.RedisRequest
-	(*RedisCommand)(nil),      // 37: kvasir.kv.v1.RedisCommand
-	(*RedisResponse)(nil),     // 38: kvasir.kv.v1.RedisResponse
-	(*TraceEvent)(nil),        // 39: kvasir.kv.v1.TraceEvent
-	(*TraceRequest)(nil),      // 40: kvasir.kv.v1.TraceRequest
-	(*TraceResponse)(nil),     // 41: kvasir.kv.v1.TraceResponse
-	(*SessionCall)(nil),       // 42: kvasir.kv.v1.SessionCall
-	(*PingRequest)(nil),       // 43: kvasir.kv.v1.PingRequest
-	(*PingResponse)(nil),      // 44: kvasir.kv.v1.PingResponse
-	(*SessionReply)(nil),      // 45: kvasir.kv.v1.SessionReply
-	(*SessionRequest)(nil),    // 46: kvasir.kv.v1.SessionRequest
-	(*SessionResponse)(nil),   // 47: kvasir.kv.v1.SessionResponse
-	(*Error)(nil),             // 48: kvasir.kv.v1.Error
+	(*Bounds)(nil),            // 7: kvasir.kv.v1.Bounds
+	(*RangeUnchanged)(nil),    // 8: kvasir.kv.v1.RangeUnchanged
+	(*Unchanged)(nil),         // 9: kvasir.kv.v1.Unchanged
+	(*Attempt)(nil),           // 10: kvasir.kv.v1.Attempt
+	(*PutRequest)(nil),        // 11: kvasir.kv.v1.PutRequest
+	(*PutResponse)(nil),       // 12: kvasir.kv.v1.PutResponse
+	(*GetRequest)(nil),        // 13: kvasir.kv.v1.GetRequest
+	(*GetResponse)(nil),       // 14: kvasir.kv.v1.GetResponse
+	(*DeleteRequest)(nil),     // 15: kvasir.kv.v1.DeleteRequest
+	(*DeleteResponse)(nil),    // 16: kvasir.kv.v1.DeleteResponse
+	(*SetTTLRequest)(nil),     // 17: kvasir.kv.v1.SetTTLRequest
+	(*SetTTLResponse)(nil),    // 18: kvasir.kv.v1.SetTTLResponse
+	(*IncrementRequest)(nil),  // 19: kvasir.kv.v1.IncrementRequest
+	(*IncrementResponse)(nil), // 20: kvasir.kv.v1.IncrementResponse
+	(*AppendRequest)(nil),     // 21: kvasir.kv.v1.AppendRequest
+	(*AppendResponse)(nil),    // 22: kvasir.kv.v1.AppendResponse
+	(*BatchOperation)(nil),    // 23: kvasir.kv.v1.BatchOperation
+	(*BatchRequest)(nil),      // 24: kvasir.kv.v1.BatchRequest
+	(*BatchResult)(nil),       // 25: kvasir.kv.v1.BatchResult
+	(*BatchResponse)(nil),     // 26: kvasir.kv.v1.BatchResponse
+	(*CommitRequest)(nil),     // 27: kvasir.kv.v1.CommitRequest
+	(*CommitResponse)(nil),    // 28: kvasir.kv.v1.CommitResponse
+	(*GetAllRequest)(nil),     // 29: kvasir.kv.v1.GetAllRequest
+	(*GetAllResponse)(nil),    // 30: kvasir.kv.v1.GetAllResponse
+	(*SnapshotRequest)(nil),   // 31: kvasir.kv.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),  // 32: kvasir.kv.v1.SnapshotResponse
+	(*ScanRequest)(nil),       // 33: kvasir.kv.v1.ScanRequest
+	(*ScanRecord)(nil),        // 34: kvasir.kv.v1.ScanRecord
+	(*RestoreRequest)(nil),    // 35: kvasir.kv.v1.RestoreRequest
+	(*RestoreResponse)(nil),   // 36: kvasir.kv.v1.RestoreResponse
+	(*ScanResponse)(nil),      // 37: kvasir.kv.v1.ScanResponse
+	(*RedisRequest)(nil),      // 38: kvasir.kv.v1.RedisRequest
+	(*RedisCommand)(nil),      // 39: kvasir.kv.v1.RedisCommand
+	(*RedisResponse)(nil),     // 40: kvasir.kv.v1.RedisResponse
+	(*TraceEvent)(nil),        // 41: kvasir.kv.v1.TraceEvent
+	(*TraceRequest)(nil),      // 42: kvasir.kv.v1.TraceRequest
+	(*TraceResponse)(nil),     // 43: kvasir.kv.v1.TraceResponse
+	(*SessionCall)(nil),       // 44: kvasir.kv.v1.SessionCall
+	(*PingRequest)(nil),       // 45: kvasir.kv.v1.PingRequest
+	(*PingResponse)(nil),      // 46: kvasir.kv.v1.PingResponse
+	(*SessionReply)(nil),      // 47: kvasir.kv.v1.SessionReply
+	(*SessionRequest)(nil),    // 48: kvasir.kv.v1.SessionRequest
+	(*SessionResponse)(nil),   // 49: kvasir.kv.v1.SessionResponse
+	(*Error)(nil),             // 50: kvasir.kv.v1.Error
 }
 var file_kvasir_kv_v1_kv_proto_depIdxs = []int32{
 	1,  // 0: kvasir.kv.v1.Receipt.strength:type_name -> kvasir.kv.v1.Strength
 	4,  // 1: kvasir.kv.v1.Receipt.version:type_name -> kvasir.kv.v1.Version
 	4,  // 2: kvasir.kv.v1.Condition.version:type_name -> kvasir.kv.v1.Version
-	7,  // 3: kvasir.kv.v1.Condition.unchanged:type_name -> kvasir.kv.v1.Unchanged
-	4,  // 4: kvasir.kv.v1.Unchanged.version:type_name -> kvasir.kv.v1.Version
-	6,  // 5: kvasir.kv.v1.PutRequest.condition:type_name -> kvasir.kv.v1.Condition
-	8,  // 6: kvasir.kv.v1.PutRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	5,  // 7: kvasir.kv.v1.PutResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	0,  // 8: kvasir.kv.v1.GetRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
-	4,  // 9: kvasir.kv.v1.GetRequest.min_version:type_name -> kvasir.kv.v1.Version
-	5,  // 10: kvasir.kv.v1.GetResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	6,  // 11: kvasir.kv.v1.DeleteRequest.condition:type_name -> kvasir.kv.v1.Condition
-	8,  // 12: kvasir.kv.v1.DeleteRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	5,  // 13: kvasir.kv.v1.DeleteResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	4,  // 14: kvasir.kv.v1.SetTTLRequest.min_version:type_name -> kvasir.kv.v1.Version
-	6,  // 15: kvasir.kv.v1.SetTTLRequest.condition:type_name -> kvasir.kv.v1.Condition
-	8,  // 16: kvasir.kv.v1.SetTTLRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	5,  // 17: kvasir.kv.v1.SetTTLResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	6,  // 18: kvasir.kv.v1.IncrementRequest.condition:type_name -> kvasir.kv.v1.Condition
-	8,  // 19: kvasir.kv.v1.IncrementRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	5,  // 20: kvasir.kv.v1.IncrementResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	6,  // 21: kvasir.kv.v1.AppendRequest.condition:type_name -> kvasir.kv.v1.Condition
-	8,  // 22: kvasir.kv.v1.AppendRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	5,  // 23: kvasir.kv.v1.AppendResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	6,  // 24: kvasir.kv.v1.BatchOperation.condition:type_name -> kvasir.kv.v1.Condition
-	8,  // 25: kvasir.kv.v1.BatchOperation.attempt:type_name -> kvasir.kv.v1.Attempt
-	21, // 26: kvasir.kv.v1.BatchRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
-	48, // 27: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
-	4,  // 28: kvasir.kv.v1.BatchResult.version:type_name -> kvasir.kv.v1.Version
-	23, // 29: kvasir.kv.v1.BatchResponse.results:type_name -> kvasir.kv.v1.BatchResult
-	21, // 30: kvasir.kv.v1.CommitRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
-	8,  // 31: kvasir.kv.v1.CommitRequest.attempt:type_name -> kvasir.kv.v1.Attempt
-	5,  // 32: kvasir.kv.v1.CommitResponse.receipt:type_name -> kvasir.kv.v1.Receipt
-	12, // 33: kvasir.kv.v1.GetAllResponse.values:type_name -> kvasir.kv.v1.GetResponse
-	0,  // 34: kvasir.kv.v1.ScanRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
-	2,  // 35: kvasir.kv.v1.ScanRequest.fallback:type_name -> kvasir.kv.v1.Fallback
-	4,  // 36: kvasir.kv.v1.ScanRecord.version:type_name -> kvasir.kv.v1.Version
-	32, // 37: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
-	32, // 38: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
-	37, // 39: kvasir.kv.v1.RedisRequest.commands:type_name -> kvasir.kv.v1.RedisCommand
-	3,  // 40: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
-	39, // 41: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
-	9,  // 42: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
-	11, // 43: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
-	13, // 44: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
-	22, // 45: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
-	31, // 46: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
-	40, // 47: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
-	43, // 48: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
-	15, // 49: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
-	17, // 50: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
-	19, // 51: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
-	33, // 52: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
-	25, // 53: kvasir.kv.v1.SessionCall.commit:type_name -> kvasir.kv.v1.CommitRequest
-	27, // 54: kvasir.kv.v1.SessionCall.get_all:type_name -> kvasir.kv.v1.GetAllRequest
-	36, // 55: kvasir.kv.v1.SessionCall.redis:type_name -> kvasir.kv.v1.RedisRequest
-	29, // 56: kvasir.kv.v1.SessionCall.snapshot:type_name -> kvasir.kv.v1.SnapshotRequest
-	48, // 57: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
-	10, // 58: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
-	12, // 59: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
-	14, // 60: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
-	24, // 61: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
-	35, // 62: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
-	41, // 63: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
-	44, // 64: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
-	16, // 65: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
-	18, // 66: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
-	20, // 67: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
-	34, // 68: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
-	26, // 69: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
-	28, // 70: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
-	38, // 71: kvasir.kv.v1.SessionReply.redis:type_name -> kvasir.kv.v1.RedisResponse
-	30, // 72: kvasir.kv.v1.SessionReply.snapshot:type_name -> kvasir.kv.v1.SnapshotResponse
-	42, // 73: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
-	45, // 74: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
-	9,  // 75: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
-	11, // 76: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
-	13, // 77: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
-	15, // 78: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
-	17, // 79: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
-	19, // 80: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
-	22, // 81: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
-	25, // 82: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
-	27, // 83: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
-	31, // 84: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
-	29, // 85: kvasir.kv.v1.KVService.Snapshot:input_type -> kvasir.kv.v1.SnapshotRequest
-	33, // 86: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
-	36, // 87: kvasir.kv.v1.KVService.Redis:input_type -> kvasir.kv.v1.RedisRequest
-	40, // 88: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
-	46, // 89: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
-	10, // 90: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
-	12, // 91: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
-	14, // 92: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
-	16, // 93: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
-	18, // 94: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
-	20, // 95: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
-	24, // 96: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
-	26, // 97: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
-	28, // 98: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
-	35, // 99: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
-	30, // 100: kvasir.kv.v1.KVService.Snapshot:output_type -> kvasir.kv.v1.SnapshotResponse
-	34, // 101: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
-	38, // 102: kvasir.kv.v1.KVService.Redis:output_type -> kvasir.kv.v1.RedisResponse
-	41, // 103: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
-	47, // 104: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
-	90, // [90:105] is the sub-list for method output_type
-	75, // [75:90] is the sub-list for method input_type
-	75, // [75:75] is the sub-list for extension type_name
-	75, // [75:75] is the sub-list for extension extendee
-	0,  // [0:75] is the sub-list for field type_name
+	9,  // 3: kvasir.kv.v1.Condition.unchanged:type_name -> kvasir.kv.v1.Unchanged
+	7,  // 4: kvasir.kv.v1.Condition.bounds:type_name -> kvasir.kv.v1.Bounds
+	8,  // 5: kvasir.kv.v1.Condition.range_unchanged:type_name -> kvasir.kv.v1.RangeUnchanged
+	4,  // 6: kvasir.kv.v1.Unchanged.version:type_name -> kvasir.kv.v1.Version
+	6,  // 7: kvasir.kv.v1.PutRequest.condition:type_name -> kvasir.kv.v1.Condition
+	10, // 8: kvasir.kv.v1.PutRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 9: kvasir.kv.v1.PutResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	0,  // 10: kvasir.kv.v1.GetRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
+	4,  // 11: kvasir.kv.v1.GetRequest.min_version:type_name -> kvasir.kv.v1.Version
+	5,  // 12: kvasir.kv.v1.GetResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	6,  // 13: kvasir.kv.v1.DeleteRequest.condition:type_name -> kvasir.kv.v1.Condition
+	10, // 14: kvasir.kv.v1.DeleteRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 15: kvasir.kv.v1.DeleteResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	4,  // 16: kvasir.kv.v1.SetTTLRequest.min_version:type_name -> kvasir.kv.v1.Version
+	6,  // 17: kvasir.kv.v1.SetTTLRequest.condition:type_name -> kvasir.kv.v1.Condition
+	10, // 18: kvasir.kv.v1.SetTTLRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 19: kvasir.kv.v1.SetTTLResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	6,  // 20: kvasir.kv.v1.IncrementRequest.condition:type_name -> kvasir.kv.v1.Condition
+	10, // 21: kvasir.kv.v1.IncrementRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 22: kvasir.kv.v1.IncrementResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	6,  // 23: kvasir.kv.v1.AppendRequest.condition:type_name -> kvasir.kv.v1.Condition
+	10, // 24: kvasir.kv.v1.AppendRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 25: kvasir.kv.v1.AppendResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	6,  // 26: kvasir.kv.v1.BatchOperation.condition:type_name -> kvasir.kv.v1.Condition
+	10, // 27: kvasir.kv.v1.BatchOperation.attempt:type_name -> kvasir.kv.v1.Attempt
+	23, // 28: kvasir.kv.v1.BatchRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
+	50, // 29: kvasir.kv.v1.BatchResult.error:type_name -> kvasir.kv.v1.Error
+	4,  // 30: kvasir.kv.v1.BatchResult.version:type_name -> kvasir.kv.v1.Version
+	25, // 31: kvasir.kv.v1.BatchResponse.results:type_name -> kvasir.kv.v1.BatchResult
+	23, // 32: kvasir.kv.v1.CommitRequest.operations:type_name -> kvasir.kv.v1.BatchOperation
+	10, // 33: kvasir.kv.v1.CommitRequest.attempt:type_name -> kvasir.kv.v1.Attempt
+	5,  // 34: kvasir.kv.v1.CommitResponse.receipt:type_name -> kvasir.kv.v1.Receipt
+	14, // 35: kvasir.kv.v1.GetAllResponse.values:type_name -> kvasir.kv.v1.GetResponse
+	0,  // 36: kvasir.kv.v1.ScanRequest.read_repair:type_name -> kvasir.kv.v1.ReadRepair
+	2,  // 37: kvasir.kv.v1.ScanRequest.fallback:type_name -> kvasir.kv.v1.Fallback
+	4,  // 38: kvasir.kv.v1.ScanRecord.version:type_name -> kvasir.kv.v1.Version
+	34, // 39: kvasir.kv.v1.RestoreRequest.records:type_name -> kvasir.kv.v1.ScanRecord
+	34, // 40: kvasir.kv.v1.ScanResponse.records:type_name -> kvasir.kv.v1.ScanRecord
+	39, // 41: kvasir.kv.v1.RedisRequest.commands:type_name -> kvasir.kv.v1.RedisCommand
+	3,  // 42: kvasir.kv.v1.TraceEvent.kind:type_name -> kvasir.kv.v1.TraceEvent.Kind
+	41, // 43: kvasir.kv.v1.TraceResponse.events:type_name -> kvasir.kv.v1.TraceEvent
+	11, // 44: kvasir.kv.v1.SessionCall.put:type_name -> kvasir.kv.v1.PutRequest
+	13, // 45: kvasir.kv.v1.SessionCall.get:type_name -> kvasir.kv.v1.GetRequest
+	15, // 46: kvasir.kv.v1.SessionCall.delete:type_name -> kvasir.kv.v1.DeleteRequest
+	24, // 47: kvasir.kv.v1.SessionCall.batch:type_name -> kvasir.kv.v1.BatchRequest
+	33, // 48: kvasir.kv.v1.SessionCall.scan:type_name -> kvasir.kv.v1.ScanRequest
+	42, // 49: kvasir.kv.v1.SessionCall.trace:type_name -> kvasir.kv.v1.TraceRequest
+	45, // 50: kvasir.kv.v1.SessionCall.ping:type_name -> kvasir.kv.v1.PingRequest
+	17, // 51: kvasir.kv.v1.SessionCall.set_ttl:type_name -> kvasir.kv.v1.SetTTLRequest
+	19, // 52: kvasir.kv.v1.SessionCall.increment:type_name -> kvasir.kv.v1.IncrementRequest
+	21, // 53: kvasir.kv.v1.SessionCall.append:type_name -> kvasir.kv.v1.AppendRequest
+	35, // 54: kvasir.kv.v1.SessionCall.restore:type_name -> kvasir.kv.v1.RestoreRequest
+	27, // 55: kvasir.kv.v1.SessionCall.commit:type_name -> kvasir.kv.v1.CommitRequest
+	29, // 56: kvasir.kv.v1.SessionCall.get_all:type_name -> kvasir.kv.v1.GetAllRequest
+	38, // 57: kvasir.kv.v1.SessionCall.redis:type_name -> kvasir.kv.v1.RedisRequest
+	31, // 58: kvasir.kv.v1.SessionCall.snapshot:type_name -> kvasir.kv.v1.SnapshotRequest
+	50, // 59: kvasir.kv.v1.SessionReply.error:type_name -> kvasir.kv.v1.Error
+	12, // 60: kvasir.kv.v1.SessionReply.put:type_name -> kvasir.kv.v1.PutResponse
+	14, // 61: kvasir.kv.v1.SessionReply.get:type_name -> kvasir.kv.v1.GetResponse
+	16, // 62: kvasir.kv.v1.SessionReply.delete:type_name -> kvasir.kv.v1.DeleteResponse
+	26, // 63: kvasir.kv.v1.SessionReply.batch:type_name -> kvasir.kv.v1.BatchResponse
+	37, // 64: kvasir.kv.v1.SessionReply.scan:type_name -> kvasir.kv.v1.ScanResponse
+	43, // 65: kvasir.kv.v1.SessionReply.trace:type_name -> kvasir.kv.v1.TraceResponse
+	46, // 66: kvasir.kv.v1.SessionReply.ping:type_name -> kvasir.kv.v1.PingResponse
+	18, // 67: kvasir.kv.v1.SessionReply.set_ttl:type_name -> kvasir.kv.v1.SetTTLResponse
+	20, // 68: kvasir.kv.v1.SessionReply.increment:type_name -> kvasir.kv.v1.IncrementResponse
+	22, // 69: kvasir.kv.v1.SessionReply.append:type_name -> kvasir.kv.v1.AppendResponse
+	36, // 70: kvasir.kv.v1.SessionReply.restore:type_name -> kvasir.kv.v1.RestoreResponse
+	28, // 71: kvasir.kv.v1.SessionReply.commit:type_name -> kvasir.kv.v1.CommitResponse
+	30, // 72: kvasir.kv.v1.SessionReply.get_all:type_name -> kvasir.kv.v1.GetAllResponse
+	40, // 73: kvasir.kv.v1.SessionReply.redis:type_name -> kvasir.kv.v1.RedisResponse
+	32, // 74: kvasir.kv.v1.SessionReply.snapshot:type_name -> kvasir.kv.v1.SnapshotResponse
+	44, // 75: kvasir.kv.v1.SessionRequest.calls:type_name -> kvasir.kv.v1.SessionCall
+	47, // 76: kvasir.kv.v1.SessionResponse.replies:type_name -> kvasir.kv.v1.SessionReply
+	11, // 77: kvasir.kv.v1.KVService.Put:input_type -> kvasir.kv.v1.PutRequest
+	13, // 78: kvasir.kv.v1.KVService.Get:input_type -> kvasir.kv.v1.GetRequest
+	15, // 79: kvasir.kv.v1.KVService.Delete:input_type -> kvasir.kv.v1.DeleteRequest
+	17, // 80: kvasir.kv.v1.KVService.SetTTL:input_type -> kvasir.kv.v1.SetTTLRequest
+	19, // 81: kvasir.kv.v1.KVService.Increment:input_type -> kvasir.kv.v1.IncrementRequest
+	21, // 82: kvasir.kv.v1.KVService.Append:input_type -> kvasir.kv.v1.AppendRequest
+	24, // 83: kvasir.kv.v1.KVService.Batch:input_type -> kvasir.kv.v1.BatchRequest
+	27, // 84: kvasir.kv.v1.KVService.Commit:input_type -> kvasir.kv.v1.CommitRequest
+	29, // 85: kvasir.kv.v1.KVService.GetAll:input_type -> kvasir.kv.v1.GetAllRequest
+	33, // 86: kvasir.kv.v1.KVService.Scan:input_type -> kvasir.kv.v1.ScanRequest
+	31, // 87: kvasir.kv.v1.KVService.Snapshot:input_type -> kvasir.kv.v1.SnapshotRequest
+	35, // 88: kvasir.kv.v1.KVService.Restore:input_type -> kvasir.kv.v1.RestoreRequest
+	38, // 89: kvasir.kv.v1.KVService.Redis:input_type -> kvasir.kv.v1.RedisRequest
+	42, // 90: kvasir.kv.v1.KVService.Trace:input_type -> kvasir.kv.v1.TraceRequest
+	48, // 91: kvasir.kv.v1.KVService.Session:input_type -> kvasir.kv.v1.SessionRequest
+	12, // 92: kvasir.kv.v1.KVService.Put:output_type -> kvasir.kv.v1.PutResponse
+	14, // 93: kvasir.kv.v1.KVService.Get:output_type -> kvasir.kv.v1.GetResponse
+	16, // 94: kvasir.kv.v1.KVService.Delete:output_type -> kvasir.kv.v1.DeleteResponse
+	18, // 95: kvasir.kv.v1.KVService.SetTTL:output_type -> kvasir.kv.v1.SetTTLResponse
+	20, // 96: kvasir.kv.v1.KVService.Increment:output_type -> kvasir.kv.v1.IncrementResponse
+	22, // 97: kvasir.kv.v1.KVService.Append:output_type -> kvasir.kv.v1.AppendResponse
+	26, // 98: kvasir.kv.v1.KVService.Batch:output_type -> kvasir.kv.v1.BatchResponse
+	28, // 99: kvasir.kv.v1.KVService.Commit:output_type -> kvasir.kv.v1.CommitResponse
+	30, // 100: kvasir.kv.v1.KVService.GetAll:output_type -> kvasir.kv.v1.GetAllResponse
+	37, // 101: kvasir.kv.v1.KVService.Scan:output_type -> kvasir.kv.v1.ScanResponse
+	32, // 102: kvasir.kv.v1.KVService.Snapshot:output_type -> kvasir.kv.v1.SnapshotResponse
+	36, // 103: kvasir.kv.v1.KVService.Restore:output_type -> kvasir.kv.v1.RestoreResponse
+	40, // 104: kvasir.kv.v1.KVService.Redis:output_type -> kvasir.kv.v1.RedisResponse
+	43, // 105: kvasir.kv.v1.KVService.Trace:output_type -> kvasir.kv.v1.TraceResponse
+	49, // 106: kvasir.kv.v1.KVService.Session:output_type -> kvasir.kv.v1.SessionResponse
+	92, // [92:107] is the sub-list for method output_type
+	77, // [77:92] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_kv_v1_kv_proto_init() }
@@ -4820,9 +5010,13 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*Condition_Present)(nil),
 		(*Condition_Version)(nil),
 		(*Condition_Unchanged)(nil),
+		(*Condition_Equals)(nil),
+		(*Condition_Bounds)(nil),
+		(*Condition_RangeUnchanged)(nil),
 	}
-	file_kvasir_kv_v1_kv_proto_msgTypes[17].OneofWrappers = []any{}
-	file_kvasir_kv_v1_kv_proto_msgTypes[38].OneofWrappers = []any{
+	file_kvasir_kv_v1_kv_proto_msgTypes[3].OneofWrappers = []any{}
+	file_kvasir_kv_v1_kv_proto_msgTypes[19].OneofWrappers = []any{}
+	file_kvasir_kv_v1_kv_proto_msgTypes[40].OneofWrappers = []any{
 		(*SessionCall_Put)(nil),
 		(*SessionCall_Get)(nil),
 		(*SessionCall_Delete)(nil),
@@ -4839,7 +5033,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 		(*SessionCall_Redis)(nil),
 		(*SessionCall_Snapshot)(nil),
 	}
-	file_kvasir_kv_v1_kv_proto_msgTypes[41].OneofWrappers = []any{
+	file_kvasir_kv_v1_kv_proto_msgTypes[43].OneofWrappers = []any{
 		(*SessionReply_Put)(nil),
 		(*SessionReply_Get)(nil),
 		(*SessionReply_Delete)(nil),
@@ -4862,7 +5056,7 @@ func file_kvasir_kv_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_kv_v1_kv_proto_rawDesc), len(file_kvasir_kv_v1_kv_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   44,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

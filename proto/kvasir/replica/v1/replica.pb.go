@@ -130,7 +130,7 @@ func (x Collect_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Collect_Step.Descriptor instead.
 func (Collect_Step) EnumDescriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20, 0}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21, 0}
 }
 
 // Entry is a user key with its record in storage encoding.
@@ -1235,6 +1235,10 @@ type Change struct {
 	Age           uint64                 `protobuf:"fixed64,17,opt,name=age,proto3" json:"age,omitempty"`
 	Primary       []byte                 `protobuf:"bytes,18,opt,name=primary,proto3" json:"primary,omitempty"`
 	Secondaries   [][]byte               `protobuf:"bytes,19,rep,name=secondaries,proto3" json:"secondaries,omitempty"`
+	Equals        []byte                 `protobuf:"bytes,20,opt,name=equals,proto3" json:"equals,omitempty"`
+	AtLeast       int64                  `protobuf:"zigzag64,21,opt,name=at_least,json=atLeast,proto3" json:"at_least,omitempty"`
+	AtMost        int64                  `protobuf:"zigzag64,22,opt,name=at_most,json=atMost,proto3" json:"at_most,omitempty"`
+	Ranges        []*ScannedRange        `protobuf:"bytes,23,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1402,6 +1406,103 @@ func (x *Change) GetSecondaries() [][]byte {
 	return nil
 }
 
+func (x *Change) GetEquals() []byte {
+	if x != nil {
+		return x.Equals
+	}
+	return nil
+}
+
+func (x *Change) GetAtLeast() int64 {
+	if x != nil {
+		return x.AtLeast
+	}
+	return 0
+}
+
+func (x *Change) GetAtMost() int64 {
+	if x != nil {
+		return x.AtMost
+	}
+	return 0
+}
+
+func (x *Change) GetRanges() []*ScannedRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+// ScannedRange is a caspaxos.ScannedRange.
+type ScannedRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	Records       uint32                 `protobuf:"varint,3,opt,name=records,proto3" json:"records,omitempty"`
+	Digest        []byte                 `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScannedRange) Reset() {
+	*x = ScannedRange{}
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScannedRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScannedRange) ProtoMessage() {}
+
+func (x *ScannedRange) ProtoReflect() protoreflect.Message {
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScannedRange.ProtoReflect.Descriptor instead.
+func (*ScannedRange) Descriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ScannedRange) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *ScannedRange) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *ScannedRange) GetRecords() uint32 {
+	if x != nil {
+		return x.Records
+	}
+	return 0
+}
+
+func (x *ScannedRange) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
 type ProposeResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Why there is no outcome, and whether a replica may have accepted the change.
@@ -1436,7 +1537,7 @@ type ProposeResult struct {
 
 func (x *ProposeResult) Reset() {
 	*x = ProposeResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1549,7 @@ func (x *ProposeResult) String() string {
 func (*ProposeResult) ProtoMessage() {}
 
 func (x *ProposeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[12]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1562,7 @@ func (x *ProposeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResult.ProtoReflect.Descriptor instead.
 func (*ProposeResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{12}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ProposeResult) GetFailure() *v1.Error {
@@ -1627,7 +1728,7 @@ type Scan struct {
 
 func (x *Scan) Reset() {
 	*x = Scan{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1639,7 +1740,7 @@ func (x *Scan) String() string {
 func (*Scan) ProtoMessage() {}
 
 func (x *Scan) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[13]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1652,7 +1753,7 @@ func (x *Scan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scan.ProtoReflect.Descriptor instead.
 func (*Scan) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{13}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Scan) GetNamespace() uint32 {
@@ -1761,7 +1862,7 @@ type ScanResult struct {
 
 func (x *ScanResult) Reset() {
 	*x = ScanResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1874,7 @@ func (x *ScanResult) String() string {
 func (*ScanResult) ProtoMessage() {}
 
 func (x *ScanResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[14]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1887,7 @@ func (x *ScanResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResult.ProtoReflect.Descriptor instead.
 func (*ScanResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{14}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ScanResult) GetEntries() []*Entry {
@@ -1838,7 +1939,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +1951,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[15]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +1964,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{15}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Digest) GetNamespace() uint32 {
@@ -1921,7 +2022,7 @@ type DigestNode struct {
 
 func (x *DigestNode) Reset() {
 	*x = DigestNode{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1933,7 +2034,7 @@ func (x *DigestNode) String() string {
 func (*DigestNode) ProtoMessage() {}
 
 func (x *DigestNode) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[16]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1946,7 +2047,7 @@ func (x *DigestNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestNode.ProtoReflect.Descriptor instead.
 func (*DigestNode) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{16}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DigestNode) GetStart() []byte {
@@ -1983,7 +2084,7 @@ type DigestResult struct {
 
 func (x *DigestResult) Reset() {
 	*x = DigestResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1995,7 +2096,7 @@ func (x *DigestResult) String() string {
 func (*DigestResult) ProtoMessage() {}
 
 func (x *DigestResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[17]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2008,7 +2109,7 @@ func (x *DigestResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResult.ProtoReflect.Descriptor instead.
 func (*DigestResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{17}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DigestResult) GetNodes() []*DigestNode {
@@ -2054,7 +2155,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2066,7 +2167,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[18]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2079,7 +2180,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{18}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *List) GetNamespace() uint32 {
@@ -2155,7 +2256,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2167,7 +2268,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[19]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2180,7 +2281,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{19}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListResult) GetEntries() []*Entry {
@@ -2215,7 +2316,7 @@ type Collect struct {
 
 func (x *Collect) Reset() {
 	*x = Collect{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2227,7 +2328,7 @@ func (x *Collect) String() string {
 func (*Collect) ProtoMessage() {}
 
 func (x *Collect) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[20]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2240,7 +2341,7 @@ func (x *Collect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Collect.ProtoReflect.Descriptor instead.
 func (*Collect) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{20}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Collect) GetNamespace() uint32 {
@@ -2306,7 +2407,7 @@ type CollectResult struct {
 
 func (x *CollectResult) Reset() {
 	*x = CollectResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2419,7 @@ func (x *CollectResult) String() string {
 func (*CollectResult) ProtoMessage() {}
 
 func (x *CollectResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[21]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2432,7 @@ func (x *CollectResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectResult.ProtoReflect.Descriptor instead.
 func (*CollectResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CollectResult) GetClock() uint64 {
@@ -2425,7 +2526,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2538,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[22]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2551,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{22}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Changes) GetNamespace() uint32 {
@@ -2569,7 +2670,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2682,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[23]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2695,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Probe) GetVnode() uint32 {
@@ -2631,7 +2732,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2643,7 +2744,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[24]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2656,7 +2757,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{24}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Row) GetVnode() uint32 {
@@ -2704,7 +2805,7 @@ type ChangesResult struct {
 
 func (x *ChangesResult) Reset() {
 	*x = ChangesResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +2817,7 @@ func (x *ChangesResult) String() string {
 func (*ChangesResult) ProtoMessage() {}
 
 func (x *ChangesResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[25]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +2830,7 @@ func (x *ChangesResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResult.ProtoReflect.Descriptor instead.
 func (*ChangesResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{25}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ChangesResult) GetRows() []*Row {
@@ -2783,7 +2884,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2795,7 +2896,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[26]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2808,7 +2909,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{26}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Held) GetNamespace() uint32 {
@@ -2853,7 +2954,7 @@ type Cursor struct {
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2865,7 +2966,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[27]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2878,7 +2979,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{27}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Cursor) GetCursor() uint64 {
@@ -2912,7 +3013,7 @@ type CursorResult struct {
 
 func (x *CursorResult) Reset() {
 	*x = CursorResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +3025,7 @@ func (x *CursorResult) String() string {
 func (*CursorResult) ProtoMessage() {}
 
 func (x *CursorResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[28]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3038,7 @@ func (x *CursorResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CursorResult.ProtoReflect.Descriptor instead.
 func (*CursorResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{28}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CursorResult) GetKey() []byte {
@@ -2965,7 +3066,7 @@ type HeldResult struct {
 
 func (x *HeldResult) Reset() {
 	*x = HeldResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2977,7 +3078,7 @@ func (x *HeldResult) String() string {
 func (*HeldResult) ProtoMessage() {}
 
 func (x *HeldResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[29]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2990,7 +3091,7 @@ func (x *HeldResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldResult.ProtoReflect.Descriptor instead.
 func (*HeldResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{29}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HeldResult) GetNamespaces() []uint32 {
@@ -3040,7 +3141,7 @@ type Confirm struct {
 
 func (x *Confirm) Reset() {
 	*x = Confirm{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3052,7 +3153,7 @@ func (x *Confirm) String() string {
 func (*Confirm) ProtoMessage() {}
 
 func (x *Confirm) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[30]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3065,7 +3166,7 @@ func (x *Confirm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirm.ProtoReflect.Descriptor instead.
 func (*Confirm) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{30}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Confirm) GetIncarnation() uint64 {
@@ -3092,7 +3193,7 @@ type Ping struct {
 
 func (x *Ping) Reset() {
 	*x = Ping{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3205,7 @@ func (x *Ping) String() string {
 func (*Ping) ProtoMessage() {}
 
 func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[31]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3218,7 @@ func (x *Ping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ping.ProtoReflect.Descriptor instead.
 func (*Ping) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{31}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Ping) GetWallMs() uint64 {
@@ -3136,7 +3237,7 @@ type PingResult struct {
 
 func (x *PingResult) Reset() {
 	*x = PingResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3148,7 +3249,7 @@ func (x *PingResult) String() string {
 func (*PingResult) ProtoMessage() {}
 
 func (x *PingResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[32]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3161,7 +3262,7 @@ func (x *PingResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingResult.ProtoReflect.Descriptor instead.
 func (*PingResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{32}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PingResult) GetWallMs() uint64 {
@@ -3202,7 +3303,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3214,7 +3315,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[33]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3227,7 +3328,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{33}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Call) GetId() uint64 {
@@ -3491,7 +3592,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3503,7 +3604,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[34]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3516,7 +3617,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{34}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -3740,7 +3841,7 @@ type LinkRequest struct {
 
 func (x *LinkRequest) Reset() {
 	*x = LinkRequest{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3752,7 +3853,7 @@ func (x *LinkRequest) String() string {
 func (*LinkRequest) ProtoMessage() {}
 
 func (x *LinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[35]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3765,7 +3866,7 @@ func (x *LinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkRequest.ProtoReflect.Descriptor instead.
 func (*LinkRequest) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{35}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LinkRequest) GetCalls() []*Call {
@@ -3784,7 +3885,7 @@ type LinkResponse struct {
 
 func (x *LinkResponse) Reset() {
 	*x = LinkResponse{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3796,7 +3897,7 @@ func (x *LinkResponse) String() string {
 func (*LinkResponse) ProtoMessage() {}
 
 func (x *LinkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[36]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3809,7 +3910,7 @@ func (x *LinkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkResponse.ProtoReflect.Descriptor instead.
 func (*LinkResponse) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{36}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LinkResponse) GetReplies() []*Reply {
@@ -3830,7 +3931,7 @@ type Relay struct {
 
 func (x *Relay) Reset() {
 	*x = Relay{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[37]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +3943,7 @@ func (x *Relay) String() string {
 func (*Relay) ProtoMessage() {}
 
 func (x *Relay) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[37]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +3956,7 @@ func (x *Relay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relay.ProtoReflect.Descriptor instead.
 func (*Relay) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{37}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Relay) GetApply() *Apply {
@@ -3882,7 +3983,7 @@ type RelayResult struct {
 
 func (x *RelayResult) Reset() {
 	*x = RelayResult{}
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[38]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3894,7 +3995,7 @@ func (x *RelayResult) String() string {
 func (*RelayResult) ProtoMessage() {}
 
 func (x *RelayResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[38]
+	mi := &file_kvasir_replica_v1_replica_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3907,7 +4008,7 @@ func (x *RelayResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayResult.ProtoReflect.Descriptor instead.
 func (*RelayResult) Descriptor() ([]byte, []int) {
-	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{38}
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RelayResult) GetReplies() []*Reply {
@@ -4020,7 +4121,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1a\n" +
 	"\bcontents\x18\x02 \x01(\aR\bcontents\x12\x14\n" +
-	"\x05since\x18\x03 \x01(\x06R\x05since\"\xbc\x04\n" +
+	"\x05since\x18\x03 \x01(\x06R\x05since\"\xc1\x05\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04verb\x18\x02 \x01(\rR\x04verb\x12\x12\n" +
@@ -4043,7 +4144,16 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x04step\x18\x10 \x01(\rR\x04step\x12\x10\n" +
 	"\x03age\x18\x11 \x01(\x06R\x03age\x12\x18\n" +
 	"\aprimary\x18\x12 \x01(\fR\aprimary\x12 \n" +
-	"\vsecondaries\x18\x13 \x03(\fR\vsecondaries\"\xc9\x04\n" +
+	"\vsecondaries\x18\x13 \x03(\fR\vsecondaries\x12\x16\n" +
+	"\x06equals\x18\x14 \x01(\fR\x06equals\x12\x19\n" +
+	"\bat_least\x18\x15 \x01(\x12R\aatLeast\x12\x17\n" +
+	"\aat_most\x18\x16 \x01(\x12R\x06atMost\x127\n" +
+	"\x06ranges\x18\x17 \x03(\v2\x1f.kvasir.replica.v1.ScannedRangeR\x06ranges\"h\n" +
+	"\fScannedRange\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\x12\x18\n" +
+	"\arecords\x18\x03 \x01(\rR\arecords\x12\x16\n" +
+	"\x06digest\x18\x04 \x01(\fR\x06digest\"\xc9\x04\n" +
 	"\rProposeResult\x12-\n" +
 	"\afailure\x18\x01 \x01(\v2\x13.kvasir.kv.v1.ErrorR\afailure\x12\x12\n" +
 	"\x04sent\x18\x02 \x01(\bR\x04sent\x12\x10\n" +
@@ -4276,7 +4386,7 @@ func file_kvasir_replica_v1_replica_proto_rawDescGZIP() []byte {
 }
 
 var file_kvasir_replica_v1_replica_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(Source)(0),           // 0: kvasir.replica.v1.Source
 	(Collect_Step)(0),     // 1: kvasir.replica.v1.Collect.Step
@@ -4292,36 +4402,37 @@ var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(*Propose)(nil),       // 11: kvasir.replica.v1.Propose
 	(*Transaction)(nil),   // 12: kvasir.replica.v1.Transaction
 	(*Change)(nil),        // 13: kvasir.replica.v1.Change
-	(*ProposeResult)(nil), // 14: kvasir.replica.v1.ProposeResult
-	(*Scan)(nil),          // 15: kvasir.replica.v1.Scan
-	(*ScanResult)(nil),    // 16: kvasir.replica.v1.ScanResult
-	(*Digest)(nil),        // 17: kvasir.replica.v1.Digest
-	(*DigestNode)(nil),    // 18: kvasir.replica.v1.DigestNode
-	(*DigestResult)(nil),  // 19: kvasir.replica.v1.DigestResult
-	(*List)(nil),          // 20: kvasir.replica.v1.List
-	(*ListResult)(nil),    // 21: kvasir.replica.v1.ListResult
-	(*Collect)(nil),       // 22: kvasir.replica.v1.Collect
-	(*CollectResult)(nil), // 23: kvasir.replica.v1.CollectResult
-	(*Changes)(nil),       // 24: kvasir.replica.v1.Changes
-	(*Probe)(nil),         // 25: kvasir.replica.v1.Probe
-	(*Row)(nil),           // 26: kvasir.replica.v1.Row
-	(*ChangesResult)(nil), // 27: kvasir.replica.v1.ChangesResult
-	(*Held)(nil),          // 28: kvasir.replica.v1.Held
-	(*Cursor)(nil),        // 29: kvasir.replica.v1.Cursor
-	(*CursorResult)(nil),  // 30: kvasir.replica.v1.CursorResult
-	(*HeldResult)(nil),    // 31: kvasir.replica.v1.HeldResult
-	(*Confirm)(nil),       // 32: kvasir.replica.v1.Confirm
-	(*Ping)(nil),          // 33: kvasir.replica.v1.Ping
-	(*PingResult)(nil),    // 34: kvasir.replica.v1.PingResult
-	(*Call)(nil),          // 35: kvasir.replica.v1.Call
-	(*Reply)(nil),         // 36: kvasir.replica.v1.Reply
-	(*LinkRequest)(nil),   // 37: kvasir.replica.v1.LinkRequest
-	(*LinkResponse)(nil),  // 38: kvasir.replica.v1.LinkResponse
-	(*Relay)(nil),         // 39: kvasir.replica.v1.Relay
-	(*RelayResult)(nil),   // 40: kvasir.replica.v1.RelayResult
-	(*v1.Version)(nil),    // 41: kvasir.kv.v1.Version
-	(*v1.Error)(nil),      // 42: kvasir.kv.v1.Error
-	(*v1.Receipt)(nil),    // 43: kvasir.kv.v1.Receipt
+	(*ScannedRange)(nil),  // 14: kvasir.replica.v1.ScannedRange
+	(*ProposeResult)(nil), // 15: kvasir.replica.v1.ProposeResult
+	(*Scan)(nil),          // 16: kvasir.replica.v1.Scan
+	(*ScanResult)(nil),    // 17: kvasir.replica.v1.ScanResult
+	(*Digest)(nil),        // 18: kvasir.replica.v1.Digest
+	(*DigestNode)(nil),    // 19: kvasir.replica.v1.DigestNode
+	(*DigestResult)(nil),  // 20: kvasir.replica.v1.DigestResult
+	(*List)(nil),          // 21: kvasir.replica.v1.List
+	(*ListResult)(nil),    // 22: kvasir.replica.v1.ListResult
+	(*Collect)(nil),       // 23: kvasir.replica.v1.Collect
+	(*CollectResult)(nil), // 24: kvasir.replica.v1.CollectResult
+	(*Changes)(nil),       // 25: kvasir.replica.v1.Changes
+	(*Probe)(nil),         // 26: kvasir.replica.v1.Probe
+	(*Row)(nil),           // 27: kvasir.replica.v1.Row
+	(*ChangesResult)(nil), // 28: kvasir.replica.v1.ChangesResult
+	(*Held)(nil),          // 29: kvasir.replica.v1.Held
+	(*Cursor)(nil),        // 30: kvasir.replica.v1.Cursor
+	(*CursorResult)(nil),  // 31: kvasir.replica.v1.CursorResult
+	(*HeldResult)(nil),    // 32: kvasir.replica.v1.HeldResult
+	(*Confirm)(nil),       // 33: kvasir.replica.v1.Confirm
+	(*Ping)(nil),          // 34: kvasir.replica.v1.Ping
+	(*PingResult)(nil),    // 35: kvasir.replica.v1.PingResult
+	(*Call)(nil),          // 36: kvasir.replica.v1.Call
+	(*Reply)(nil),         // 37: kvasir.replica.v1.Reply
+	(*LinkRequest)(nil),   // 38: kvasir.replica.v1.LinkRequest
+	(*LinkResponse)(nil),  // 39: kvasir.replica.v1.LinkResponse
+	(*Relay)(nil),         // 40: kvasir.replica.v1.Relay
+	(*RelayResult)(nil),   // 41: kvasir.replica.v1.RelayResult
+	(*v1.Version)(nil),    // 42: kvasir.kv.v1.Version
+	(*v1.Error)(nil),      // 43: kvasir.kv.v1.Error
+	(*v1.Receipt)(nil),    // 44: kvasir.kv.v1.Receipt
 }
 var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	0,  // 0: kvasir.replica.v1.Apply.source:type_name -> kvasir.replica.v1.Source
@@ -4333,56 +4444,57 @@ var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	13, // 6: kvasir.replica.v1.Propose.change:type_name -> kvasir.replica.v1.Change
 	6,  // 7: kvasir.replica.v1.Propose.query:type_name -> kvasir.replica.v1.RowQuery
 	12, // 8: kvasir.replica.v1.Propose.resolved:type_name -> kvasir.replica.v1.Transaction
-	41, // 9: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
+	42, // 9: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
 	12, // 10: kvasir.replica.v1.Change.transaction:type_name -> kvasir.replica.v1.Transaction
 	13, // 11: kvasir.replica.v1.Change.parts:type_name -> kvasir.replica.v1.Change
-	42, // 12: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
-	41, // 13: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
-	43, // 14: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
-	7,  // 15: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
-	2,  // 16: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
-	18, // 17: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
-	2,  // 18: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
-	1,  // 19: kvasir.replica.v1.Collect.step:type_name -> kvasir.replica.v1.Collect.Step
-	25, // 20: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
-	26, // 21: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
-	3,  // 22: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
-	5,  // 23: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
-	15, // 24: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
-	33, // 25: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
-	17, // 26: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
-	20, // 27: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
-	22, // 28: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
-	28, // 29: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
-	29, // 30: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
-	24, // 31: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
-	11, // 32: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
-	39, // 33: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
-	32, // 34: kvasir.replica.v1.Call.confirm:type_name -> kvasir.replica.v1.Confirm
-	42, // 35: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
-	4,  // 36: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
-	10, // 37: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
-	16, // 38: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
-	34, // 39: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
-	19, // 40: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
-	21, // 41: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
-	23, // 42: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
-	31, // 43: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
-	30, // 44: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
-	27, // 45: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
-	14, // 46: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
-	40, // 47: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
-	35, // 48: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
-	36, // 49: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
-	3,  // 50: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
-	36, // 51: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
-	37, // 52: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
-	38, // 53: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
-	53, // [53:54] is the sub-list for method output_type
-	52, // [52:53] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	14, // 12: kvasir.replica.v1.Change.ranges:type_name -> kvasir.replica.v1.ScannedRange
+	43, // 13: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
+	42, // 14: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
+	44, // 15: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
+	7,  // 16: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
+	2,  // 17: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
+	19, // 18: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
+	2,  // 19: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
+	1,  // 20: kvasir.replica.v1.Collect.step:type_name -> kvasir.replica.v1.Collect.Step
+	26, // 21: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
+	27, // 22: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
+	3,  // 23: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
+	5,  // 24: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
+	16, // 25: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
+	34, // 26: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
+	18, // 27: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
+	21, // 28: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
+	23, // 29: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
+	29, // 30: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
+	30, // 31: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
+	25, // 32: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
+	11, // 33: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
+	40, // 34: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
+	33, // 35: kvasir.replica.v1.Call.confirm:type_name -> kvasir.replica.v1.Confirm
+	43, // 36: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
+	4,  // 37: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
+	10, // 38: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
+	17, // 39: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
+	35, // 40: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
+	20, // 41: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
+	22, // 42: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
+	24, // 43: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
+	32, // 44: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
+	31, // 45: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
+	28, // 46: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
+	15, // 47: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
+	41, // 48: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
+	36, // 49: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
+	37, // 50: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
+	3,  // 51: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
+	37, // 52: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
+	38, // 53: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
+	39, // 54: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
+	54, // [54:55] is the sub-list for method output_type
+	53, // [53:54] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_replica_v1_replica_proto_init() }
@@ -4390,7 +4502,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 	if File_kvasir_replica_v1_replica_proto != nil {
 		return
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[33].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[34].OneofWrappers = []any{
 		(*Call_Apply)(nil),
 		(*Call_Read)(nil),
 		(*Call_Scan)(nil),
@@ -4405,7 +4517,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		(*Call_Relay)(nil),
 		(*Call_Confirm)(nil),
 	}
-	file_kvasir_replica_v1_replica_proto_msgTypes[34].OneofWrappers = []any{
+	file_kvasir_replica_v1_replica_proto_msgTypes[35].OneofWrappers = []any{
 		(*Reply_Apply)(nil),
 		(*Reply_Read)(nil),
 		(*Reply_Scan)(nil),
@@ -4425,7 +4537,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_replica_v1_replica_proto_rawDesc), len(file_kvasir_replica_v1_replica_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   39,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
