@@ -1,6 +1,7 @@
 package caspaxos
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"hash"
@@ -42,12 +43,43 @@ func (d *RangeDigest) Add(key []byte, version record.Version, expiresAtMillis in
 // Sum returns the digest of the records so far.
 func (d *RangeDigest) Sum() []byte { return d.hash.Sum(nil) }
 
-// Peek returns the record of a key in a scanned range. Its kind is record.Value if the key has a value. Peek reports false if the
+// KeysOf yields in ascending order at least the keys of a range that have a value or a lock, until yield returns false. It reports false
+// if the program has to end.
+type KeysOf func(r ScannedRange, yield func(key []byte) bool) (ok bool)
+
+// CompareRanges returns Applied if the ranges are unchanged, and otherwise RangeChanged. It reads no more of a range than the client has.
+// forClients converts an expiry to the one that clients see.
+func (tx *Tx) CompareRanges(ranges []ScannedRange, keysOf KeysOf, forClients func(expiresAt int64) int64) Verdict {
+	for _, scanned := range ranges {
+		digest, records, continues := NewRangeDigest(), 0, true
+		ok := keysOf(scanned, func(key []byte) bool {
+			var rec record.Record
+			rec, continues = tx.peek(key)
+			if rec.Kind == record.Value {
+				digest.Add(key, rec.Written(), forClients(rec.ExpiresAt))
+				records++
+			}
+			return continues && records <= scanned.Records
+		})
+		if !ok || !continues {
+			return Declined
+		}
+		if records > scanned.Records && mutant.On("phantom-ignored") {
+			continue
+		}
+		if !bytes.Equal(digest.Sum(), scanned.Digest) {
+			return RangeChanged
+		}
+	}
+	return Applied
+}
+
+// peek returns the record of a key in a scanned range. Its kind is record.Value if the key has a value. peek reports false if the
 // program has to end, as Apply does.
 //
 // Only a lock with which another transaction writes the key is in the way. A key that this transaction has locked still has the value
 // that the client has scanned.
-func (tx *Tx) Peek(key []byte) (_ record.Record, ok bool) {
+func (tx *Tx) peek(key []byte) (_ record.Record, ok bool) {
 	row := tx.rows(key)
 	if row == nil {
 		tx.End(Declined)
@@ -81,7 +113,7 @@ func (tx *Tx) checkRanges(c *Change) Outcome {
 // lockWithRanges is the step Lock at the key that guards the ranges of a transaction. A changed range is a refusal of that key.
 func (s *State) lockWithRanges(c *Change, version record.Version, rows Rows) Outcome {
 	hasVoted := s.vote(c.Transaction).Verdict != 0
-	if hasVoted { // the ranges may have changed since the transaction has committed
+	if hasVoted && !mutant.On("guard-votes-again") { // the ranges may have changed since the transaction has committed
 		return s.idempotent(c, version)
 	}
 	tx := &Tx{rows: rows, version: version, verb: Commit, readOnly: true}

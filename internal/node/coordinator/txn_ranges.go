@@ -11,9 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
-	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
-	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/core/txn"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -136,29 +134,12 @@ const rangePageBytes = 1 << 20
 
 // compareRanges is the program of a change with ranges.
 func (c *Coordinator) compareRanges(ranges []caspaxos.ScannedRange, tx *caspaxos.Tx, rows txRows) caspaxos.Verdict {
-	for _, scanned := range ranges {
-		digest, records, goesOn := caspaxos.NewRangeDigest(), 0, true
+	keysOf := func(scanned caspaxos.ScannedRange, yield func(key []byte) bool) bool {
 		query := partition.Query{Start: scanned.Start, End: scanned.End, Limit: scanned.Records + 1, LimitBytes: rangePageBytes}
-		_, ok := rows.ScanKeys(query, func(key []byte, _ bool) bool {
-			var rec record.Record
-			rec, goesOn = tx.Peek(key)
-			if rec.Kind == record.Value {
-				digest.Add(key, rec.Written(), c.cfg.Clock.ForClients(rec.ExpiresAt))
-				records++
-			}
-			return goesOn && records <= scanned.Records
-		})
-		if !ok || !goesOn {
-			return caspaxos.Declined
-		}
-		if records > scanned.Records && mutant.On("phantom-ignored") {
-			continue
-		}
-		if !bytes.Equal(digest.Sum(), scanned.Digest) {
-			return caspaxos.RangeChanged
-		}
+		_, ok := rows.ScanKeys(query, func(key []byte, _ bool) bool { return yield(key) })
+		return ok
 	}
-	return caspaxos.Applied
+	return tx.CompareRanges(ranges, keysOf, c.cfg.Clock.ForClients)
 }
 
 func errRangeChanged() error {

@@ -111,6 +111,8 @@ type History struct {
 	linear map[string][]porcupine.Operation
 	// groups has the transactions there, by their group of keys.
 	groups map[string][]porcupine.Operation
+	// wallets has the transactions with scans and conditions on values, by their wallet.
+	wallets map[string][]porcupine.Operation
 	// reported has the values that reports have returned from there, by key.
 	reported map[string][]string
 	// violated is closed at the first violation during the run.

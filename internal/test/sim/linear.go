@@ -47,6 +47,7 @@ type linear struct {
 		sync.Mutex
 		histories map[string][]porcupine.Operation // by key
 		groups    map[string][]porcupine.Operation
+		wallets   map[string][]porcupine.Operation
 		counts    map[string]int
 		// versions has the version of each value that a client was told.
 		versions map[Place]*kvv1.Version
@@ -105,6 +106,11 @@ func (r *run) startLinear() *linear {
 	for i := range groupClients {
 		rng := rand.New(rand.NewPCG(r.cfg.Seed, 0x7a00+uint64(i)))
 		l.running.Go(func() { l.transact(rng, fmt.Sprint(i)) })
+	}
+	l.mu.wallets = map[string][]porcupine.Operation{}
+	for i := range walletClients {
+		rng := r.w.stream(fmt.Sprint("wallet", i))
+		l.running.Go(func() { l.useWallets(rng, fmt.Sprint(i)) })
 	}
 	if r.cfg.Has(Snapshots) {
 		rng := r.w.stream("reader of snapshots")

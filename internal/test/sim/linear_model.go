@@ -120,6 +120,7 @@ func (r *Report) Judge(h *History) {
 		}
 	}
 	r.judgeGroups(h)
+	r.judgeWallets(h)
 	r.judgeQueues(h)
 	r.Violations = h.Violations()
 }

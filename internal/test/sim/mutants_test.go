@@ -121,6 +121,8 @@ var generalBugs = []plantedBug{
 	{"lock-ignored", "a write changes a key that a transaction has locked", ""},
 	{"lock-not-looked-at", "a get returns the old value of a locked key, whatever became of the transaction", ""},
 	{"given-up-unmarked", "a transaction is given up without a refusal at a key", ""},
+	{"any-value-equals", "a condition on the bytes of a value is met by any value", ""},
+	{"lock-ignores-bounds", "a transaction over several partitions ignores the bounds of a number", ""},
 	{"leftovers-stay", "nobody ends locks and marks of keys that are not touched again", ""},
 }
 
@@ -169,6 +171,10 @@ var backupBugs = []plantedBug{
 }
 
 var partitionBugs = []plantedBug{
+	{"phantom-ignored", "a transaction commits although a key has appeared in a range that it has scanned", ""},
+	{"range-ignores-locks", "a scanned range counts as unchanged although another transaction has locked a key in it", ""},
+	{"guard-locked-at-once", "a transaction checks its ranges before it has locked its other keys", ""},
+	{"scans-not-validated", "the scans and the gets of a transaction show different moments", ""},
 	{"head-not-overlaid", "a read of a partition ignores the rows in its head", ""},
 	{"rows-of-one-replica", "stored rows are read from one replica", ""},
 	{"rows-not-carried", "a new head drops rows that are not flushed", ""},
@@ -255,6 +261,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"transaction-forgotten-without-trace", "a key that has dropped a refusal can be locked", "caspaxos", "TestSteps"},
 	{"forgotten-undecided", "a transaction counts as forgotten by the promise of one replica", "caspaxos", "TestForgottenWithoutARecord"},
 	{"lock-collected", "a dead record is removed with its lock or mark", "record", "TestLockedRecordsLast"},
+	{"guard-votes-again", "a repeated lock checks the ranges of a transaction that has committed", "txn", "TestRangesModel"},
 	{"forgotten-taken-for-refused", "a transaction that a key has forgotten counts as refused", "txn", "TestFates"},
 	{"first-key-not-read-again", "the locked key is read again instead of the first one", "txn", "TestFates"},
 	{"first-key-last", "other keys are carried out before the first one", "coordinator", "TestTraceOfATransaction"},
