@@ -3,6 +3,8 @@ package client_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"hash/crc32"
 	"math"
 	"testing"
 	"time"
@@ -15,13 +17,17 @@ import (
 // withRules runs a test in a conditional namespace of each partition rule.
 func withRules(t *testing.T, test func(t *testing.T, c *client.Client), rules ...string) {
 	t.Cleanup(cluster())
-	for i, rule := range rules {
+	for _, rule := range rules {
 		t.Run(rule, func(t *testing.T) {
-			name := "rule" + string(rune('a'+i))
+			name := namespaceOf(t)
 			createNamespace(name, &adminv1.NamespaceSettings{Conditional: new(true), Partition: &rule})
 			test(t, clientOf(t, name))
 		})
 	}
+}
+
+func namespaceOf(t *testing.T) string {
+	return fmt.Sprint("test", crc32.ChecksumIEEE([]byte(t.Name())))
 }
 
 func clientOf(t *testing.T, namespace string) *client.Client {

@@ -80,3 +80,17 @@ func testPages(t *testing.T, c *client.Client) {
 		t.Errorf("another size: %d records, %v", len(page), err)
 	}
 }
+
+// The write is only in the head of its partition when the second page is read.
+func TestALaterPageHasAcknowledgedWrites(t *testing.T) {
+	withRules(t, func(t *testing.T, c *client.Client) {
+		mustPut(t, c, "a/1", "")
+		mustPut(t, c, "c/1", "")
+		_, token, _ := c.ScanPage(t.Context(), client.Range{Limit: 1}, nil)
+		mustPut(t, c, "b/1", "")
+		page, _, err := c.ScanPage(t.Context(), client.Range{Limit: 1}, token)
+		if err != nil || len(page) != 1 || string(page[0].Key) != "b/1" {
+			t.Errorf("%+v, %v", page, err)
+		}
+	}, "prefix:/:1", "shards:8")
+}

@@ -10,7 +10,11 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
 	"github.com/kvasirdb/kvasir/client"
+	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
 )
 
 // Random transactions read, scan, write and increment a few keys, and do the same to a map.
@@ -196,4 +200,41 @@ func TestUnmetBoundAfterAStaleRead(t *testing.T) {
 			t.Errorf("%+v after %d calls", e, calls)
 		}
 	}, "none")
+}
+
+func TestScansOfAReadOnlyNamespace(t *testing.T) {
+	withRules(t, func(t *testing.T, c *client.Client) {
+		ctx := t.Context()
+		mustPut(t, c, "a/1", "in")
+		mustPut(t, c, "b/1", "out")
+		makeReadOnly(t, c)
+		err := c.Transaction(ctx, func(tx *client.Transaction) error {
+			records, _ := tx.Scan(ctx, client.Range{Prefix: []byte("a/")})
+			v, err := tx.Get(ctx, []byte("b/1"))
+			if len(records) != 1 || string(v.Value) != "out" {
+				t.Errorf("%+v and %q", records, v.Value)
+			}
+			return err
+		})
+		if err != nil {
+			t.Error(err)
+		}
+	}, "prefix:/:1", "none", "shards:8")
+}
+
+func makeReadOnly(t *testing.T, c *client.Client) {
+	cc, err := grpc.NewClient(endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cc.Close()
+	request := &adminv1.UpdateNamespaceRequest{Name: namespaceOf(t), Settings: &adminv1.NamespaceSettings{ReadOnly: new(true)}}
+	if _, err := adminv1.NewControlServiceClient(cc).UpdateNamespace(t.Context(), request); err != nil {
+		t.Fatal(err)
+	}
+	for !errors.Is(err, client.ErrReadOnly) {
+		if _, err = c.Put(t.Context(), []byte("z/1"), nil); err != nil && !errors.Is(err, client.ErrReadOnly) {
+			t.Fatal(err)
+		}
+	}
 }

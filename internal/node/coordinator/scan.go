@@ -124,7 +124,7 @@ func (s *scan) read() error {
 	case s.done || !s.decided || !s.ns.HasHeads():
 	case s.head != nil:
 		return s.readPartition(s.head)
-	case len(s.req.GetResumeToken()) == 0 && !mutant.On("scan-without-flush"):
+	case s.returned == 0 && !mutant.On("scan-without-flush"): // the first page, or one that a user asks for much later
 		if err := s.flushHeads(s.ns); err != nil {
 			return err
 		}
