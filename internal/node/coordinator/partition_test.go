@@ -296,7 +296,17 @@ func TestScansOfAPartition(t *testing.T) {
 				t.Fatalf("%v: %v, want %v", r, got, want)
 			}
 		}
-		page, err := n.coord.Scan(t.Context(), &kvv1.ScanRequest{Reverse: true, Limit: 1})
+		last := &kvv1.ScanRequest{Reverse: true, Limit: 1}
+		if _, err := n.coord.Scan(t.Context(), last); reasonOf(err) != kverror.ReasonOlderSoftware {
+			t.Errorf("all partitions in reverse, during an upgrade: %v", err)
+		}
+		upgraded, _, err := c.state.Apply(&topologyv1.Command{Level: uint32(topology.VersionConditions)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.state = upgraded
+		c.publish()
+		page, err := n.coord.Scan(t.Context(), last)
 		if err != nil || len(page.GetRecords()) != 1 || string(page.GetRecords()[0].GetKey()) != "q/1" {
 			t.Errorf("the last record of all partitions: %v, %v", page, err)
 		}

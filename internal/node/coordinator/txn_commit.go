@@ -128,7 +128,7 @@ type txnAttempt struct {
 	changes   []*keyChange
 	// head is that of the partition of all keys, or that of the first key in a sharded namespace. Otherwise it is nil.
 	head []byte
-	// ranges are those that the client has scanned. guard is the index of a key in their partition, or -1 if there is no range.
+	// ranges are those that the client has scanned. If there are any, guard is the index of a key in their partition.
 	ranges []caspaxos.ScannedRange
 	guard  int
 
@@ -167,7 +167,7 @@ func (q *commitRequest) check(r *run) (*txnAttempt, error) {
 	if err != nil {
 		return nil, err
 	}
-	tx := &txnAttempt{c: c, namespace: ns, trace: q.trace, guard: -1}
+	tx := &txnAttempt{c: c, namespace: ns, trace: q.trace}
 	if tx.keys, err = q.group(); err != nil {
 		return nil, err
 	}
@@ -334,7 +334,7 @@ func (tx *txnAttempt) init(r *run, id record.Transaction, age hlc.Timestamp) err
 // lockAll locks all keys at the same time, except that the guard of ranges follows the others (rule 9).
 func (tx *txnAttempt) lockAll(r *run) []lockResult {
 	tx.mu.results = make([]lockResult, len(tx.keys))
-	guardsLast := tx.guard >= 0 && !mutant.On("guard-locked-at-once")
+	guardsLast := len(tx.ranges) > 0 && !mutant.On("guard-locked-at-once")
 	first := make([]int, 0, len(tx.keys))
 	for i, change := range tx.changes {
 		tx.mu.results[i] = lockResult{Vote: txn.Vote{Err: context.DeadlineExceeded}, sent: change.Sent}

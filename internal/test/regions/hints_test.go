@@ -62,7 +62,7 @@ func TestHintsWorkAsTheyArePasted(t *testing.T) {
 			kind    string
 			request func(namespace string) string
 		}{
-			{"", kvctl("incr k")}, {"", kvctl("put k v --if-absent")}, {"", kvctl("scan --reverse")}, {missing, kvctl("put k v")}, {missing, kvctl("append k v")},
+			{"", kvctl("incr k")}, {"", kvctl("put k v --if-absent")}, {missing, kvctl("put k v")}, {missing, kvctl("append k v")},
 			{"", redis("INCR k")}, {"", redis("SET k v NX")}, {"", redis("EVAL return(1) 1 k")}, {"", redis("MULTI", "SET k v", "EXEC")}, {"", redis("RPUSH k v")},
 			{"--conditional", redis("ZADD k 1 v")}, {"--partition tag", redis("HSET k f v")}, {missing, redis("SADD k v")},
 			{"", redis("CONFIG SET notify-keyspace-events KEA")}, {"", library}, {"", web},

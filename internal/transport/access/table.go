@@ -223,8 +223,7 @@ func furtherRights(request any) topology.Rights {
 			return topology.Write
 		}
 	case *kvv1.CommitRequest:
-		onlyChecks := !slices.ContainsFunc(r.GetOperations(), func(op *kvv1.BatchOperation) bool { return !op.GetCheck() })
-		if !onlyChecks || len(r.GetOperations()) == 0 {
+		if slices.ContainsFunc(r.GetOperations(), func(op *kvv1.BatchOperation) bool { return !op.GetCheck() }) {
 			return topology.Write
 		}
 	case *kvv1.BatchRequest:

@@ -61,6 +61,18 @@ func TestEveryOperationIsChecked(t *testing.T) {
 	}
 }
 
+func TestTransactionsThatWriteNeedBothRights(t *testing.T) {
+	commit := &kvv1.CommitRequest{Operations: []*kvv1.BatchOperation{{Check: true}}}
+	call := &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: commit}}
+	if _, _, got := operation(call); got != topology.Read {
+		t.Errorf("a check needs %s", got)
+	}
+	commit.Operations = append(commit.Operations, &kvv1.BatchOperation{Delete: true})
+	if _, _, got := operation(call); got != topology.Read|topology.Write {
+		t.Errorf("a check and a delete need %s", got)
+	}
+}
+
 func TestCommandsOfRedisThatWriteNeedBothRights(t *testing.T) {
 	if _, _, got := operation(&kvv1.SessionCall{Request: &kvv1.SessionCall_Redis{Redis: &kvv1.RedisRequest{Writes: true}}}); got != topology.Read|topology.Write {
 		t.Errorf("they need %s", got)
