@@ -297,7 +297,7 @@ func TestScansOfAPartition(t *testing.T) {
 			}
 		}
 		last := &kvv1.ScanRequest{Reverse: true, Limit: 1}
-		if _, err := n.coord.Scan(t.Context(), last); reasonOf(err) != kverror.ReasonOlderSoftware {
+		if _, err := n.coord.Scan(t.Context(), last); err == nil || kverror.AsError(err).Reason != kverror.ReasonOlderSoftware {
 			t.Errorf("all partitions in reverse, during an upgrade: %v", err)
 		}
 		upgraded, _, err := c.state.Apply(&topologyv1.Command{Level: uint32(topology.VersionConditions)})
