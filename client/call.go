@@ -24,6 +24,8 @@ const (
 
 // request is a call that may take several attempts.
 type request struct {
+	// method is the name by which observers know the request.
+	method string
 	// make returns a new message for each attempt, since a message that was sent must not change.
 	make func(epoch, token uint64) *kvv1.SessionCall
 	// key decides which nodes are asked first. A request without one may go to any node.
@@ -60,6 +62,10 @@ type request struct {
 // inRound reports whether a Paxos round serves the request. It then goes to the replica that runs those of its key.
 func (req *request) inRound() bool { return req.attempt != nil || req.program }
 
+func (req *request) operation() clientopt.Operation {
+	return clientopt.Operation{Method: req.method, Namespace: req.namespace, Key: req.key}
+}
+
 // answered is a reply, with the address that it came from.
 type answered struct {
 	reply   *kvv1.SessionReply
@@ -76,8 +82,16 @@ func (c *Client) withDeadline(ctx context.Context) (context.Context, context.Can
 	return context.WithTimeout(ctx, c.cfg.Timeout)
 }
 
-// do runs a request until it succeeds, fails for good, or its deadline passes. It asks all candidates in turn, again and again.
+// do runs a request as one observed call.
 func (c *Client) do(ctx context.Context, req request) (answered, error) {
+	ctx, observed := c.observe(ctx, req.operation())
+	a, err := c.retry(ctx, req)
+	observed.ended(a.address, err)
+	return a, err
+}
+
+// retry runs a request until it succeeds, fails for good, or its deadline passes. It asks all candidates in turn, again and again.
+func (c *Client) retry(ctx context.Context, req request) (answered, error) {
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
 	if !req.startBy.IsZero() {
@@ -86,9 +100,14 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 	c.budget.deposit()
 	past := failures{maybeDone: req.tries != nil && req.tries.Again}
 	pause, window := minBackoff, retryWindow{length: c.cfg.RetryWindow}
+	var lastFailure *kverror.Error
+	var lastAddress string
 	for now := time.Now(); ; now = time.Now() {
 		next, transient := retryAfterBackoff, false
 		for address := range c.inOrder(req, now) {
+			if lastFailure != nil {
+				c.noteRetry(ctx, req.operation(), lastAddress, lastFailure)
+			}
 			c.awaitClocks(ctx, req)
 			a, err := c.try(ctx, req, &address)
 			if err == nil {
@@ -102,6 +121,7 @@ func (c *Client) do(ctx context.Context, req request) (answered, error) {
 				return answered{}, err
 			}
 			e := kverror.AsError(err).WordedFor(c.view.Load().topology)
+			lastFailure, lastAddress = e, address
 			c.avoid(address, e)
 			m := req.classify(e)
 			if next = m.next; next == failDefinitively {

@@ -137,6 +137,9 @@ func (c *Client) Close() error {
 	return nil
 }
 
+// now returns the time by which the client decides when values expire. Tests can advance it.
+func (c *Client) now() time.Time { return time.UnixMilli(c.cfg.Wall()) }
+
 // endpointRetryDelay is how long after a failure New asks an endpoint again.
 const endpointRetryDelay = 100 * time.Millisecond
 

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 )
@@ -57,7 +58,8 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 		at := c.newAttempt(cc)
 		at = cmp.Or(at, newAttempt(c.view.Load().topology.Epoch)) // as in change
 		a, err := c.do(ctx, request{
-			key: wire[0].Key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, bytes: size, attempt: at, transaction: true,
+			method: "Commit",
+			key:    wire[0].Key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, bytes: size, attempt: at, transaction: true,
 			make: func(epoch, token uint64) *kvv1.SessionCall {
 				return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{
 					Namespace: cc.Namespace, Operations: wire, Token: token, Epoch: epoch, Trace: cc.Trace, Attempt: at.proto(token), Age: age, Raw: cc.Raw,
@@ -84,6 +86,7 @@ func (c *Client) Commit(ctx context.Context, ops []Operation, opts ...CallOption
 		now, _ := strconv.ParseUint(e.Details["now"], 10, 64)
 		c.observeTimestamp(now)
 		age = cmp.Or(age, at.since)
+		c.noteRetry(ctx, clientopt.Operation{Method: "Commit", Namespace: cc.Namespace}, "", e)
 	}
 }
 
@@ -121,7 +124,8 @@ func (c *Client) GetAll(ctx context.Context, keys [][]byte, opts ...CallOption) 
 		wire[i] = bytes.Clone(key) // as in Put
 	}
 	a, err := c.do(ctx, request{
-		key: wire[0], namespace: cc.Namespace, retry: true,
+		method: "GetAll",
+		key:    wire[0], namespace: cc.Namespace, retry: true,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_GetAll{GetAll: &kvv1.GetAllRequest{
 				Namespace: cc.Namespace, Keys: wire, Token: token, Epoch: epoch, Raw: cc.Raw, NamespaceId: cc.Pinned, Snapshot: cc.Snapshot,

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"strconv"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -134,7 +135,8 @@ func (c *Client) change(ctx context.Context, method string, can optionSet, key [
 		at = newAttempt(c.view.Load().topology.Epoch)
 	}
 	return c.do(ctx, request{
-		key: key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, class: aWrite, bytes: size, attempt: at, tries: &cc.Tries, startBy: cc.StartBy,
+		method: method,
+		key:    key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, class: aWrite, bytes: size, attempt: at, tries: &cc.Tries, startBy: cc.StartBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall { return message(cc, at, key, epoch, token) },
 	})
 }
@@ -146,14 +148,24 @@ func (c *Client) change(ctx context.Context, method string, can optionSet, key [
 // The value keeps its expiry, unless the call has the option TTL or ExpiresAt. A new value gets the default of the namespace.
 // Update uses the options of Put, except for conditions and RequestID. Only conditional namespaces support it.
 func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte) ([]byte, error), opts ...CallOption) (Receipt, error) {
-	if cc, err := c.config("Update", ofReads, opts); err != nil {
+	cc, err := c.config("Update", ofReads, opts)
+	if err != nil {
 		return Receipt{}, err
-	} else if cc.RequestID != "" {
+	}
+	if cc.RequestID != "" {
 		return Receipt{}, invalid("request_id", "Update cannot have a RequestID, because it may write more than once: use Get, then Put with IfVersion and RequestID")
 	}
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
-	opts = append([]CallOption{TTL(KeepTTL)}, opts...)
+	call := clientopt.Operation{Method: "Update", Namespace: cc.Namespace, Key: key}
+	ctx, observed := c.observe(ctx, call)
+	r, err := c.update(ctx, call, change, append([]CallOption{TTL(KeepTTL)}, opts...))
+	observed.ended("", err)
+	return r, err
+}
+
+func (c *Client) update(ctx context.Context, call clientopt.Operation, change func(old []byte) ([]byte, error), opts []CallOption) (Receipt, error) {
+	key := call.Key
 	var present *Record
 	for known := false; ; {
 		if !known {
@@ -195,6 +207,7 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte)
 		if ctx.Err() != nil {
 			return r, endedBy(ctx, conflict)
 		}
+		c.noteRetry(ctx, call, "", conflict)
 		present = conflict.Present
 		known = present == nil || !partition.MayBeLabel(present.Value) // only a get tells a collection from a text
 	}

@@ -30,6 +30,11 @@
 // In a namespace with a feed (kvctl namespace set NAME --feed 24h), [Client.Mirror] keeps a copy of some keys in memory, and
 // [Client.Watch] delivers each change and continues where an earlier watch stopped.
 //
+// # Other packages
+//
+// Package table has typed tables with secondary indexes. Package kvasirtest runs a Kvasir in the process of a test. Package kvasirotel
+// gives calls OpenTelemetry spans and metrics.
+//
 // # Errors
 //
 // Compare errors with the variables of this package, such as [ErrNotFound], by errors.Is. Most errors

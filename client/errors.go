@@ -16,6 +16,8 @@ var (
 	ErrNotFound = errors.New("key not found")
 	// ErrNamespaceNotFound: there is no such namespace.
 	ErrNamespaceNotFound = errors.New("namespace not found")
+	// ErrNamespaceExists: a namespace has the name of the one that was to be created.
+	ErrNamespaceExists = errors.New("namespace exists")
 	// ErrConflict: the condition of a write is not met. Error.Present has the present record. Nothing was written.
 	ErrConflict = errors.New("conflict")
 	// ErrInvalidArgument: the request can never succeed as it is. Error.Details names the field and its
@@ -102,6 +104,10 @@ func publicError(e *kverror.Error, address string, sent bool, too ...error) erro
 	case codes.NotFound:
 		if e.Reason == "NAMESPACE_NOT_FOUND" {
 			out.is = append(out.is, ErrNamespaceNotFound)
+		}
+	case codes.AlreadyExists:
+		if e.Reason == "NAMESPACE_EXISTS" {
+			out.is = append(out.is, ErrNamespaceExists)
 		}
 	case codes.FailedPrecondition:
 		switch e.Reason {

@@ -25,6 +25,8 @@ import (
 // key, within milliseconds. The values that it returns must not be modified.
 type Mirror struct {
 	cancel context.CancelCauseFunc
+	// now is the clock by which values expire.
+	now func() time.Time
 	// listed is closed once the first list is complete, and ended once the mirror no longer follows changes.
 	listed, ended chan struct{}
 	// mayTear is set by NoSnapshot. whole says that changes wait in held for the next watermark. Only follow uses these.
@@ -82,7 +84,7 @@ func (c *Client) Mirror(ctx context.Context, keys Range, opts ...CallOption) (*M
 			return Record{Value: v.Value, Version: v.Receipt.Version, ExpiresAt: v.ExpiresAt, Type: kind}, err
 		}
 	}
-	return startMirror(ctx, func(ctx context.Context) iter.Seq2[Change, error] { return c.Watch(ctx, keys, following) }, get, cc.NoSnapshot)
+	return startMirror(ctx, func(ctx context.Context) iter.Seq2[Change, error] { return c.Watch(ctx, keys, following) }, get, c.now, cc.NoSnapshot)
 }
 
 // checkMirror returns an error if the mirror of a conditional namespace would show something else than it was asked for.
@@ -108,9 +110,9 @@ type valueGetter func(ctx context.Context, key []byte) (Record, error)
 
 // startMirror starts two goroutines: one reads the watch, and the other applies what it read. Between them is a queue of
 // mirrorAhead changes; when that is full, the watch waits. get is nil if values are not wanted.
-func startMirror(ctx context.Context, watch func(context.Context) iter.Seq2[Change, error], get valueGetter, mayTear bool) (*Mirror, error) {
+func startMirror(ctx context.Context, watch func(context.Context) iter.Seq2[Change, error], get valueGetter, now func() time.Time, mayTear bool) (*Mirror, error) {
 	run, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	m := &Mirror{cancel: cancel, listed: make(chan struct{}), ended: make(chan struct{}), mayTear: mayTear}
+	m := &Mirror{now: now, cancel: cancel, listed: make(chan struct{}), ended: make(chan struct{}), mayTear: mayTear}
 	m.mu.listeners = map[*mirrorListener]struct{}{}
 	queue := make(chan queuedChange, mirrorAhead)
 	go func() {
@@ -194,7 +196,7 @@ func (m *Mirror) follow(run context.Context, queue <-chan queuedChange) {
 		case <-expiries.C:
 			m.mu.Lock()
 			if m.mu.records != nil {
-				m.mu.records.expire(time.Now(), m.notify)
+				m.mu.records.expire(m.now(), m.notify)
 			}
 			m.mu.Unlock()
 		case next, more := <-queue:
@@ -283,7 +285,7 @@ func (m *Mirror) Get(key []byte) (Record, bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	r := m.mu.records.present[string(key)]
-	if r == nil || r.expired(time.Now()) {
+	if r == nil || r.expired(m.now()) {
 		return Record{}, false
 	}
 	return r.record(), true
@@ -295,7 +297,7 @@ func (m *Mirror) All() iter.Seq[Record] {
 		m.mu.RLock()
 		all := slices.AppendSeq(make([]*mirrorRecord, 0, len(m.mu.records.present)), maps.Values(m.mu.records.present))
 		m.mu.RUnlock()
-		now := time.Now()
+		now := m.now()
 		slices.SortFunc(all, compareMirrorRecords)
 		for _, r := range all {
 			if !r.expired(now) && !yield(r.record()) {
@@ -309,7 +311,7 @@ func (m *Mirror) All() iter.Seq[Record] {
 func (m *Mirror) Len() int {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return len(m.mu.records.present) - m.mu.records.expiring.due(time.Now(), 0)
+	return len(m.mu.records.present) - m.mu.records.expiring.due(m.now(), 0)
 }
 
 // Watermark returns the time up to which the mirror has every acknowledged write, or a later one of its key. It is less than a

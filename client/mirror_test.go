@@ -62,7 +62,7 @@ func withMirror(t *testing.T, get valueGetter, list []Change, test func(*testing
 		s.send(slices.Concat([]Change{{Kind: Listing}}, list, []Change{{Kind: Listed}})...)
 		ctx, cancel := context.WithCancel(t.Context())
 		var err error
-		if s.Mirror, err = startMirror(ctx, s.watch, get, false); err != nil {
+		if s.Mirror, err = startMirror(ctx, s.watch, get, time.Now, false); err != nil {
 			t.Fatal(err)
 		}
 		cancel() // it only limits the first list
@@ -215,11 +215,11 @@ func TestMirrorEnds(t *testing.T) {
 		s.send(Change{Kind: Listing}, storedAt("a", "1", 1))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := startMirror(ctx, s.watch, nil, false); err != context.DeadlineExceeded {
+		if _, err := startMirror(ctx, s.watch, nil, time.Now, false); err != context.DeadlineExceeded {
 			t.Errorf("half a list: %v", err)
 		}
 		s.fail <- ErrFeedOff
-		if _, err := startMirror(t.Context(), s.watch, nil, false); err != ErrFeedOff {
+		if _, err := startMirror(t.Context(), s.watch, nil, time.Now, false); err != ErrFeedOff {
 			t.Errorf("no list: %v", err)
 		}
 	})

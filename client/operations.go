@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -24,11 +25,14 @@ func (c *Client) config(method string, can optionSet, opts []CallOption) (*callC
 		o(cc)
 	}
 	cc.Namespace = cmp.Or(cc.Namespace, topology.DefaultNamespace)
+	if cc.Watch.UntilNow {
+		cc.Watch.Until = c.now()
+	}
 	if !cc.ExpiresAt.IsZero() {
 		// Increments and appends have only a time to live. It must be the same for all repetitions of a write.
 		from := cc.First
 		if from.IsZero() {
-			from = time.Now()
+			from = c.now()
 		}
 		cc.TTL = min(max(cc.ExpiresAt.Sub(from), time.Millisecond), record.MaxTTL)
 	}
@@ -81,7 +85,8 @@ func (c *Client) Put(ctx context.Context, key, value []byte, opts ...CallOption)
 	key, value = bytes.Clone(key), bytes.Clone(value) // it may still be sent after Put has returned
 	at := c.newAttempt(cc)
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, class: aWrite, bytes: len(value), attempt: at, tries: &cc.Tries, startBy: cc.StartBy,
+		method: "Put",
+		key:    key, namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, class: aWrite, bytes: len(value), attempt: at, tries: &cc.Tries, startBy: cc.StartBy,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Put{Put: &kvv1.PutRequest{
 				Namespace: cc.Namespace, Key: key, Value: value, WriteQuorum: cc.W, TtlMs: ttlMillis(cc.TTL),
@@ -135,7 +140,8 @@ func (c *Client) Get(ctx context.Context, key []byte, opts ...CallOption) (Value
 		return Value{}, err
 	}
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.Namespace, retry: true, class: aGet, hedge: cc.Replica == "" && !cc.Trace, replica: cc.Replica,
+		method: "Get",
+		key:    key, namespace: cc.Namespace, retry: true, class: aGet, hedge: cc.Replica == "" && !cc.Trace, replica: cc.Replica,
 		make: func(epoch, token uint64) *kvv1.SessionCall { return getMessage(cc, key, epoch, token) },
 	})
 	if err != nil {
@@ -202,7 +208,8 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 	// puts.
 	for round := 1; ; round++ {
 		a, err := c.do(ctx, request{
-			key: b.firstKey(), namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, bytes: b.bytes(), tries: &b.attempts.tries, unsure: b.unsure,
+			method: "Batch",
+			key:    b.firstKey(), namespace: cc.Namespace, retry: !cc.NoRetries, writes: true, bytes: b.bytes(), tries: &b.attempts.tries, unsure: b.unsure,
 			make: func(_, token uint64) *kvv1.SessionCall {
 				r := &kvv1.BatchRequest{Namespace: cc.Namespace, WriteQuorum: cc.W, Token: token, Epoch: b.attempts.epoch, Since: b.attempts.tries.Since, Again: b.attempts.tries.Again}
 				r.Operations = b.message(token)
@@ -224,6 +231,7 @@ func (c *Client) Batch(ctx context.Context, ops []Operation, opts ...CallOption)
 		case <-ctx.Done():
 			return b.results, nil
 		case <-time.After(maxBackoff / 4):
+			c.noteRetry(ctx, clientopt.Operation{Method: "Batch", Namespace: cc.Namespace}, a.address, b.results[b.pending[0]].Err)
 		}
 	}
 }
@@ -251,7 +259,8 @@ func (c *Client) Restore(ctx context.Context, records []Record, opts ...CallOpti
 		size += len(r.Key) + len(r.Value)
 	}
 	_, err = c.do(ctx, request{
-		key: records[0].Key, namespace: cc.Namespace, retry: !cc.NoRetries, bytes: size,
+		method: "Restore",
+		key:    records[0].Key, namespace: cc.Namespace, retry: !cc.NoRetries, bytes: size,
 		make: func(epoch, token uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Restore{Restore: &kvv1.RestoreRequest{Namespace: cc.Namespace, Records: message, Token: token, Epoch: epoch}}}
 		},
@@ -265,7 +274,7 @@ func (c *Client) Trace(ctx context.Context, r Receipt, wait time.Duration) (even
 	if r.TraceID == 0 {
 		return nil, false, errors.New("the call was not traced")
 	}
-	a, err := c.do(ctx, request{only: r.address, retry: true, make: func(uint64, uint64) *kvv1.SessionCall {
+	a, err := c.do(ctx, request{method: "Trace", only: r.address, retry: true, make: func(uint64, uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Trace{Trace: &kvv1.TraceRequest{
 			TraceId: r.TraceID, WaitMs: uint32(min(wait, 5*time.Second).Milliseconds()),
 		}}}

@@ -41,7 +41,8 @@ func (c *Client) Redis(ctx context.Context, call RedisCall, opts ...CallOption) 
 		})}
 	})
 	a, err := c.do(ctx, request{
-		key: key, namespace: cc.Namespace, retry: !call.Writes, writes: call.Writes, bytes: size, program: true,
+		method: "Redis",
+		key:    key, namespace: cc.Namespace, retry: !call.Writes, writes: call.Writes, bytes: size, program: true,
 		make: func(epoch, _ uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Redis{Redis: &kvv1.RedisRequest{Namespace: cc.Namespace, Key: key, Commands: commands, Writes: call.Writes, Epoch: epoch, Snapshot: cc.Snapshot}}}
 		},

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/report"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -247,11 +248,14 @@ type reportPart struct {
 // startReport asks the nodes and returns when each one has taken its snapshot. A node refuses when its copies have moved
 // or wait for a lease; then startReport asks again until the client's retry window closes. The window restarts while
 // copies come closer to being in sync: on a busy machine that takes long even for a small namespace.
-func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery, opts []CallOption) (*reportRun, error) {
+func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery, opts []CallOption) (_ *reportRun, err error) {
 	cc, err := c.config("a report", ofRanges|withSnapshot, opts)
 	if err != nil {
 		return nil, err
 	}
+	call := clientopt.Operation{Method: "StartReport", Namespace: cc.Namespace}
+	ctx, observed := c.observe(ctx, call)
+	defer func() { observed.ended("", err) }()
 	began, pause, furthest := time.Now(), minBackoff, 0
 	for {
 		run, at, err := c.tryReport(ctx, r, q, cc)
@@ -279,6 +283,7 @@ func (c *Client) startReport(ctx context.Context, r Report, q *kvv1.ReportQuery,
 		case <-time.After(pause/2 + rand.N(pause)):
 		}
 		pause = min(2*pause, maxBackoff)
+		c.noteRetry(ctx, call, at, e)
 		if at != "" {
 			c.refresh(at)
 		}

@@ -79,7 +79,8 @@ type scannedPage struct {
 // scanPage reads a page. which has the fields of the request that differ between the pages of a scan.
 func (c *Client) scanPage(ctx context.Context, r Range, cc *callConfig, which *kvv1.ScanRequest) scannedPage {
 	a, err := c.do(ctx, request{
-		key: c.partitionOf(cc.Namespace, r), namespace: cc.Namespace, retry: true,
+		method: "Scan",
+		key:    c.partitionOf(cc.Namespace, r), namespace: cc.Namespace, retry: true,
 		make: func(epoch, clientToken uint64) *kvv1.SessionCall {
 			return &kvv1.SessionCall{Request: &kvv1.SessionCall_Scan{Scan: &kvv1.ScanRequest{
 				Namespace: cc.Namespace, Prefix: r.Prefix, Start: r.Start, End: r.End, Limit: uint64(r.Limit), Fallback: cc.Fallback,

@@ -44,7 +44,7 @@ func (c *Client) Snapshot(ctx context.Context, keep time.Duration, opts ...CallO
 	if err != nil {
 		return 0, err
 	}
-	a, err := c.do(ctx, request{namespace: cc.Namespace, retry: true, make: func(epoch, token uint64) *kvv1.SessionCall {
+	a, err := c.do(ctx, request{method: "Snapshot", namespace: cc.Namespace, retry: true, make: func(epoch, token uint64) *kvv1.SessionCall {
 		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Snapshot{Snapshot: &kvv1.SnapshotRequest{
 			Namespace: cc.Namespace, Snapshot: cc.Snapshot, KeepMs: uint64(max(keep, 0).Milliseconds()), Token: token, Epoch: epoch,
 		}}}

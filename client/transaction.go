@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -18,7 +19,9 @@ import (
 // Transaction reads and writes several keys as if nobody else used them meanwhile: see Client.Transaction. It must not be used by
 // several goroutines at once, nor after its function has returned, except for Receipt.
 type Transaction struct {
-	c         *Client
+	c *Client
+	// call is the context of Client.Transaction. Observers see the reads as parts of that call.
+	call      context.Context
 	namespace string
 	raw       bool
 	pinned    uint32
@@ -45,7 +48,7 @@ var errChanged = &Error{
 // ends, the error matches that of ctx. It matches ErrConflict only if a condition of Transaction.Increment is not met.
 //
 // Transaction has the limits and options of Commit, except for RequestID.
-func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) error, opts ...CallOption) error {
+func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) error, opts ...CallOption) (err error) {
 	cc, err := c.config("Transaction", ofKeys, opts)
 	if err != nil {
 		return err
@@ -55,9 +58,12 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 	}
 	ctx, cancel := c.withDeadline(ctx)
 	defer cancel()
+	call := clientopt.Operation{Method: "Transaction", Namespace: cc.Namespace}
+	ctx, observed := c.observe(ctx, call)
+	defer func() { observed.ended("", err) }()
 	for tries := 0; ; tries++ {
 		began := time.Now()
-		tx := &Transaction{c: c, namespace: cc.Namespace, raw: cc.Raw, pinned: cc.Pinned, reads: map[string]Value{}, writes: map[string]Operation{}}
+		tx := &Transaction{c: c, call: ctx, namespace: cc.Namespace, raw: cc.Raw, pinned: cc.Pinned, reads: map[string]Value{}, writes: map[string]Operation{}}
 		err := tx.finish(ctx, run(tx), opts)
 		if tx.err != errChanged {
 			return err
@@ -70,6 +76,7 @@ func (c *Client) Transaction(ctx context.Context, run func(tx *Transaction) erro
 		if !sleep(ctx, rand.N(1+min(time.Since(began)<<min(tries, 4), maxBackoff))) {
 			return endedBy(ctx, errChanged)
 		}
+		c.noteRetry(ctx, call, "", errChanged)
 	}
 }
 
@@ -196,7 +203,7 @@ func (tx *Transaction) reread(ctx context.Context, all [][]byte) error {
 			all = append(all, []byte(key))
 		}
 	}
-	values, err := tx.c.GetAll(ctx, all, tx.target)
+	values, err := tx.c.GetAll(tx.c.nest(ctx, tx.call), all, tx.target)
 	for i, now := range values {
 		key := string(all[i])
 		before, read := tx.reads[key]
@@ -236,7 +243,7 @@ func (tx *Transaction) after(key []byte, op Operation, before Value) (Value, err
 		ttl = ns.TTL
 	}
 	if !op.Delete && v.ExpiresAt.IsZero() && ttl > 0 && ttl < KeepTTL {
-		v.ExpiresAt = time.Now().Add(ttl).Truncate(time.Millisecond)
+		v.ExpiresAt = tx.c.now().Add(ttl).Truncate(time.Millisecond)
 	}
 	return v, nil
 }

@@ -87,7 +87,7 @@ func (tx *Transaction) scan(ctx context.Context, r Range, cc *callConfig) ([]Rec
 
 // readRange returns the stored records in ascending order. They are of one moment if they are one page within a partition.
 func (tx *Transaction) readRange(ctx context.Context, r Range, cc *callConfig) (records []Record, isOneMoment bool, _ error) {
-	ctx, cancel := tx.c.withDeadline(ctx)
+	ctx, cancel := tx.c.withDeadline(tx.c.nest(ctx, tx.call))
 	defer cancel()
 	cc.R = "quorum"
 	ns := tx.c.view.Load().topology.Namespace(tx.namespace)
@@ -196,7 +196,7 @@ func (tx *Transaction) checkReads(ctx context.Context) error {
 			checks = append(checks, Operation{Key: []byte(key), Check: true, If: ifAsRead(v)})
 		}
 	}
-	_, err := tx.c.Commit(ctx, checks, tx.target)
+	_, err := tx.c.Commit(tx.c.nest(ctx, tx.call), checks, tx.target)
 	if errors.Is(err, ErrConflict) {
 		return errChanged
 	}

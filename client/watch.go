@@ -92,11 +92,13 @@ func FromStart() CallOption { return func(c *callConfig) { c.Watch.FromStart = t
 
 // Until makes a watch end with the watermark of a time. Changes then come as with InOrder. A list has the records as they were at that
 // time. If keys have changed since and the log does not show their earlier records, the watch fails with ErrTokenTooOld.
-func Until(t time.Time) CallOption { return func(c *callConfig) { c.Watch.Until = t } }
+func Until(t time.Time) CallOption {
+	return func(c *callConfig) { c.Watch.Until, c.Watch.UntilNow = t, false }
+}
 
 // UntilNow is Until for the present. If the watch lists the records, it ends with the time of that list, which needs no earlier records.
 func UntilNow() CallOption {
-	return func(c *callConfig) { c.Watch.Until, c.Watch.UntilNow = time.Now(), true }
+	return func(c *callConfig) { c.Watch.UntilNow = true }
 }
 
 // InOrder makes a watch deliver every write, overwritten ones included, in the order of their times over all keys. Each comes
@@ -220,6 +222,7 @@ func (w *watch) run(ctx context.Context) error {
 		case <-time.After(pause/2 + rand.N(pause)):
 		}
 		pause = min(2*pause, maxBackoff)
+		c.noteRetry(ctx, clientopt.Operation{Method: "Watch", Namespace: w.namespace}, address, e)
 	}
 }
 

@@ -5,6 +5,7 @@ package clientopt
 import (
 	"context"
 	"crypto/tls"
+	"log/slog"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -24,6 +25,8 @@ type Client[V any] struct {
 	Region      string
 	Own         rpc.OwnNode
 	Reader      *Reader[V]
+	Observer    Observer
+	Logger      *slog.Logger
 }
 
 // OwnNode makes the node in the same process coordinate gets and plain writes, which saves a message. After a failure, and for all other
