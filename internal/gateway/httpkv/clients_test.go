@@ -21,6 +21,11 @@ import (
 // releasesOfClients are the commits whose clients have to work with today's nodes.
 var releasesOfClients = []string{"38ca4c4f"}
 
+// noLongerRefused corrects the table of a release where today's nodes serve a call that the release refused.
+var noLongerRefused = strings.NewReplacer(
+	`"prefix":"many/","reverse":true,"want":"error NOT_ONE_PARTITION"`, `"prefix":"many/","reverse":true,"want":"200 <many/199> <many/000> 200"`,
+)
+
 // TestClients makes the calls of client/cases.jsonl with the client of each language, while a proxy misbehaves, a node is paused and one is
 // killed. Then the released clients make the calls of their own table.
 func TestClients(t *testing.T) {
@@ -55,7 +60,7 @@ func TestClients(t *testing.T) {
 		}
 		cases, err := os.ReadFile(filepath.Join(source, "cases.jsonl"))
 		must(t, err)
-		b.run(t, drivers, cases)
+		b.run(t, drivers, []byte(noLongerRefused.Replace(string(cases))))
 	}
 	t.Run("today", func(t *testing.T) { run(t, "../../../client", "", languages) })
 	for _, release := range releasesOfClients {
