@@ -53,6 +53,9 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/ifEquals"
+        - $ref: "#/components/parameters/ifAtLeast"
+        - $ref: "#/components/parameters/ifAtMost"
         - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
@@ -85,6 +88,9 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/ifEquals"
+        - $ref: "#/components/parameters/ifAtLeast"
+        - $ref: "#/components/parameters/ifAtMost"
         - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
@@ -164,6 +170,9 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/ifEquals"
+        - $ref: "#/components/parameters/ifAtLeast"
+        - $ref: "#/components/parameters/ifAtMost"
         - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
@@ -195,6 +204,9 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/ifEquals"
+        - $ref: "#/components/parameters/ifAtLeast"
+        - $ref: "#/components/parameters/ifAtMost"
         - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
@@ -225,6 +237,9 @@ paths:
         - $ref: "#/components/parameters/timeout"
         - $ref: "#/components/parameters/ifMatch"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/ifEquals"
+        - $ref: "#/components/parameters/ifAtLeast"
+        - $ref: "#/components/parameters/ifAtMost"
         - $ref: "#/components/parameters/requestId"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/startBy"
@@ -418,6 +433,9 @@ components:
     keysOnly: {name: keys_only, in: query, schema: {type: boolean}}
     ifMatch: {name: If-Match, in: header, schema: {type: string}, description: "The version that the value must have, or * for any value."}
     ifNoneMatch: {name: If-None-Match, in: header, schema: {type: string, enum: ["*"]}, description: The key must have no value.}
+    ifEquals: {name: if_equals, in: query, schema: {type: string}, description: "The value must consist of exactly these bytes. A write has one condition, except that it may have both bounds."}
+    ifAtLeast: {name: if_at_least, in: query, schema: {type: integer, format: int64}, description: "Before the write, the value must be at least this number. A key without a value counts as 0."}
+    ifAtMost: {name: if_at_most, in: query, schema: {type: integer, format: int64}, description: "Before the write, the value must be at most this number. A key without a value counts as 0."}
     requestId:
       name: Kvasir-Request-Id
       in: header
@@ -525,8 +543,8 @@ components:
       properties:
         end: {type: boolean}
         records: {type: integer, description: The number of lines before this one.}
-        more: {type: boolean, description: "The range may have further records. Continue with the last key as start."}
-        resume: {type: string, description: "Pass it as Prefer: page=RESUME, so that the next page begins after this one even if this has no records."}
+        more: {type: boolean, description: "The range may have further records. It is true exactly if there is a field resume."}
+        resume: {type: string, description: "Pass it as Prefer: page=RESUME, so that the next page begins after this one even if this has no records. Without it, the range has ended."}
     Operation:
       type: object
       required: [operation]
@@ -538,7 +556,11 @@ components:
         value_base64: {type: string, format: byte}
         by: {type: integer, format: int64}
         ttl: {type: string}
-        if: {type: string, description: "absent, present, or a version."}
+        if: {type: string, description: "absent, present, or a version. An operation has one condition, except that it may have both bounds."}
+        if_equals: {type: string, description: "The value must be exactly this string."}
+        if_equals_base64: {type: string, format: byte}
+        if_at_least: {type: integer, format: int64, description: "Before the transaction, the value must be at least this number. A key without a value counts as 0."}
+        if_at_most: {type: integer, format: int64, description: "Before the transaction, the value must be at most this number."}
     Committed:
       type: object
       required: [results, receipt]

@@ -99,33 +99,3 @@ func (x *exchange) readWriteArguments() (a arguments, err error) {
 	}
 	return a, err
 }
-
-// readCondition returns nil if there is none. A condition that Kvasir cannot evaluate is refused: ignored, it would let the write
-// replace what it protects.
-func (x *exchange) readCondition() (client.CallOption, error) {
-	match, noneMatch := x.r.Header.Values("If-Match"), x.r.Header.Values("If-None-Match")
-	switch {
-	case len(match)+len(noneMatch) > 1 || x.r.Header.Values("If-Unmodified-Since") != nil:
-		return nil, badRequest("condition", "a write can have one condition: If-Match with one version or *, or If-None-Match: *")
-	case len(noneMatch) == 1 && noneMatch[0] == "*":
-		return client.IfAbsent(), nil
-	case len(noneMatch) == 1:
-		return nil, badRequest("condition", "If-None-Match of a write must be *, which means that the key has no value")
-	case len(match) == 0:
-		return nil, nil
-	case match[0] == "*":
-		return client.IfPresent(), nil
-	}
-	return ifVersion(versionOfTag(match[0]))
-}
-
-// versionOfTag returns the text of an entity tag. Proxies that compress make tags weak, and the version is the same.
-func versionOfTag(tag string) string { return strings.Trim(strings.TrimPrefix(tag, "W/"), `"`) }
-
-func ifVersion(text string) (client.CallOption, error) {
-	v, err := client.ParseVersion(text[:min(len(text), 128)])
-	if err != nil {
-		return nil, badRequest("condition", "%v", err)
-	}
-	return client.IfVersion(v), nil
-}

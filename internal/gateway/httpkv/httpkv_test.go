@@ -40,8 +40,10 @@ func TestPort(t *testing.T) {
 		name string
 		run  func(*testing.T)
 	}{
-		{"records", c.records}, {"conditions", c.conditions}, {"repetitions", c.repetitions}, {"transactions", c.transactions},
-		{"mistakes", c.mistakes}, {"keys through all doors", c.allDoors}, {"scan", c.scan}, {"watch", c.watch}, {"connect", c.connect},
+		{"records", c.records}, {"conditions", c.conditions}, {"conditions on values", c.conditionsOnValues},
+		{"repetitions", c.repetitions}, {"transactions", c.transactions},
+		{"mistakes", c.mistakes}, {"keys through all doors", c.allDoors}, {"scan", c.scan}, {"pages", c.pages},
+		{"watch", c.watch}, {"connect", c.connect},
 		{"rights", secured.rights}, {"stop", c.stop},
 	}
 	ran := 0
@@ -219,7 +221,7 @@ func (c *cluster) transactions(t *testing.T) {
 }
 
 func FuzzTransaction(f *testing.F) {
-	f.Add([]byte(`[{"operation":"put","key":"k","value_base64":"AA==","ttl":"1h","if":"1.0@1"},{"operation":"incr","key":"n","by":2}]`))
+	f.Add([]byte(`[{"operation":"put","key":"k","value_base64":"AA==","ttl":"1h","if":"1.0@1"},{"operation":"incr","key":"n","by":2,"if_at_most":7}]`))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		if _, err := httpkv.ParseTransaction(body); err == nil && !json.Valid(body) {
 			t.Errorf("%q was accepted", body)
@@ -373,7 +375,7 @@ func (c *cluster) scan(t *testing.T) {
 	}
 	for _, s := range []struct{ query, prefer, end string }{
 		{"", "end-line", `"records":12,"more":false`}, {"prefix=x", "page", `"records":0,"more":false`}, {"keys_only", "page", `"records":12,"more":false`},
-		{"limit=1", "wait=1, End-Line", `"records":1,"more":true`},
+		{"limit=12", "wait=1, End-Line", `"records":12,"more":false`},
 	} {
 		r := c.want(t, 200, "", "GET /v1/scan/pages?"+s.query, "", "Prefer", s.prefer)
 		if !strings.HasSuffix(r.body, s.end+"}\n") || r.Header.Get("Preference-Applied") == "" {
@@ -383,7 +385,7 @@ func (c *cluster) scan(t *testing.T) {
 	lines := strings.Split(strings.TrimSpace(c.want(t, 200, `"more":true,"resume":`, "GET /v1/scan/pages", "", "Prefer", "end-line, page").body), "\n")
 	var end struct{ Resume string }
 	must(t, json.Unmarshal([]byte(lines[len(lines)-1]), &end))
-	next := c.want(t, 200, `{"end":true,"records":1,"more":true}`, "GET /v1/scan/pages?limit=1", "", "Prefer", "page="+end.Resume).body
+	next := c.want(t, 200, `{"end":true,"records":1,"more":true,"resume":`, "GET /v1/scan/pages?limit=1", "", "Prefer", "page="+end.Resume).body
 	if !strings.HasPrefix(next, fmt.Sprintf(`{"key":"k%02d"`, len(lines)-1)) {
 		t.Errorf("after a page of %d records comes %.20s", len(lines)-1, next)
 	}
@@ -483,6 +485,8 @@ func (c *cluster) rights(t *testing.T) {
 		{"read,write", "PUT /v1/kv/shop/k", "1", []string{"If-Match", "*"}}, {"write", "POST /v1/ttl/shop/k?ttl=1h", "", nil},
 		{"read,write", "POST /v1/ttl/shop/k?ttl=1h", "", []string{"If-Match", "*"}}, {"read,write", "POST /v1/incr/shop/k", "", nil},
 		{"read,write", "POST /v1/append/shop/k", "1", nil}, {"read,write", "DELETE /v1/kv/shop/k", "", []string{"If-Match", "*"}},
+		{"write", "PUT /v1/kv/shop/k", "1", nil}, {"read,write", "PUT /v1/kv/shop/k?if_equals=1", "1", nil},
+		{"read,write", "POST /v1/ttl/shop/k?ttl=1h&if_at_most=1", "", nil}, {"read,write", "DELETE /v1/kv/shop/k?if_at_least=0", "", nil},
 		{"write", "DELETE /v1/kv/shop/k", "", nil}, {"read,write", "POST /v1/transaction/shop", put, nil},
 		{"write", "POST /v1/put/shop/k", "1", nil}, {"write", "POST /v1/delete/shop/k", "", nil}, {"read", "POST /v1/getall/shop", `[{"key":"k"}]`, nil},
 		{"write", "PUT /v1/kv/shop/k", "1", nil}, {"read", "POST /v1/snapshot/shop", "", nil},

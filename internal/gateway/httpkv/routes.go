@@ -37,17 +37,17 @@ const (
 
 var operations = []*operation{
 	{name: "get", method: http.MethodGet, path: "/v1/kv/", shape: aKey, parameters: []string{"r", "snapshot", "output", "timeout"}, serve: (*exchange).get},
-	{name: "put", method: http.MethodPut, path: "/v1/kv/", shape: aKey, parameters: []string{"w", "ttl", "timeout"}, serve: (*exchange).put},
-	{name: "delete", method: http.MethodDelete, path: "/v1/kv/", shape: aKey, parameters: []string{"w", "timeout"}, serve: (*exchange).delete},
+	{name: "put", method: http.MethodPut, path: "/v1/kv/", shape: aKey, parameters: ofWrite("w", "ttl"), serve: (*exchange).put},
+	{name: "delete", method: http.MethodDelete, path: "/v1/kv/", shape: aKey, parameters: ofWrite("w"), serve: (*exchange).delete},
 	// Proxies repeat a PUT or DELETE whose reply they did not get, and the client then gets the answer to the repetition. They do not
 	// repeat a POST.
-	{name: "put", method: http.MethodPost, path: "/v1/put/", shape: aKey, parameters: []string{"w", "ttl", "timeout"}, serve: (*exchange).put},
-	{name: "delete", method: http.MethodPost, path: "/v1/delete/", shape: aKey, parameters: []string{"w", "timeout"}, serve: (*exchange).delete},
+	{name: "put", method: http.MethodPost, path: "/v1/put/", shape: aKey, parameters: ofWrite("w", "ttl"), serve: (*exchange).put},
+	{name: "delete", method: http.MethodPost, path: "/v1/delete/", shape: aKey, parameters: ofWrite("w"), serve: (*exchange).delete},
 	{name: "getall", method: http.MethodPost, path: "/v1/getall/", shape: aNamespace, parameters: []string{"snapshot", "timeout"}, serve: (*exchange).getAll},
 	{name: "snapshot", method: http.MethodPost, path: "/v1/snapshot/", shape: aNamespace, parameters: []string{"snapshot", "keep", "timeout"}, serve: (*exchange).snapshot},
-	{name: "ttl", method: http.MethodPost, path: "/v1/ttl/", shape: aKey, parameters: []string{"ttl", "w", "r", "timeout"}, serve: (*exchange).setTTL},
-	{name: "incr", method: http.MethodPost, path: "/v1/incr/", shape: aKey, parameters: []string{"by", "ttl", "timeout"}, serve: (*exchange).increment},
-	{name: "append", method: http.MethodPost, path: "/v1/append/", shape: aKey, parameters: []string{"ttl", "timeout"}, serve: (*exchange).append},
+	{name: "ttl", method: http.MethodPost, path: "/v1/ttl/", shape: aKey, parameters: ofWrite("ttl", "w", "r"), serve: (*exchange).setTTL},
+	{name: "incr", method: http.MethodPost, path: "/v1/incr/", shape: aKey, parameters: ofWrite("by", "ttl"), serve: (*exchange).increment},
+	{name: "append", method: http.MethodPost, path: "/v1/append/", shape: aKey, parameters: ofWrite("ttl"), serve: (*exchange).append},
 	{name: "transaction", method: http.MethodPost, path: "/v1/transaction/", shape: aNamespace, parameters: []string{"timeout"}, serve: (*exchange).transaction},
 	{name: "scan", method: http.MethodGet, path: "/v1/scan/", shape: aNamespace, serve: (*exchange).scan,
 		parameters: []string{"prefix", "start", "end", "limit", "keys_only", "reverse", "r", "snapshot", "timeout"}},

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
+	"github.com/kvasirdb/kvasir/internal/core/scantoken"
 	"github.com/kvasirdb/kvasir/internal/gateway/jsondoc"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -73,27 +74,37 @@ func (x *exchange) sendRecords(a arguments, keys client.Range) error {
 		return err
 	}
 	limit := keys.Limit
-	if len(resume) > 0 {
-		keys.Limit = 0 // it counts for this reply, but the cluster would count the records of earlier ones, too
+	if limit > 0 && preference != "" {
+		keys.Limit = max(limit+1, limit) // one more record shows whether any follows; limit may be the greatest integer
 	}
+	if after, _, err := scantoken.Decode(resume); err == nil && limit > 0 {
+		resume = scantoken.Encode(after, 0) // the records of earlier replies do not count towards the limit
+	}
+	var lastKey []byte
 	for sent, last := 0, false; !last; {
 		var records []client.Record
 		if records, resume, err = x.scanPage(a, keys, resume); err != nil {
 			return err
 		}
-		limited := limit > 0 && sent+len(records) >= limit
+		limited := limit > 0 && sent+len(records) > limit
 		if limited {
-			records, resume = records[:limit-sent], nil
+			records = records[:limit-sent]
+		}
+		if len(records) > 0 {
+			lastKey = records[len(records)-1].Key
+		}
+		if limited {
+			resume = scantoken.Encode(lastKey, 0)
 		}
 		var lines []byte
 		for _, r := range records {
 			lines = appendLine(lines, jsondoc.Record(r, keys.KeysOnly))
 		}
 		sent += len(records)
-		last = len(resume) == 0 || preference == preferPage || x.r.Method == http.MethodHead
+		last = limited || len(resume) == 0 || preference == preferPage || x.r.Method == http.MethodHead
 		if last && preference != "" {
 			lines = appendLine(lines, jsondoc.Object{
-				"end", true, "records", sent, "more", limited || len(resume) > 0, "resume,omitempty", base64.RawURLEncoding.EncodeToString(resume),
+				"end", true, "records", sent, "more", len(resume) > 0, "resume,omitempty", base64.RawURLEncoding.EncodeToString(resume),
 			})
 		}
 		if err := x.sendPart(linesType, lines); err != nil {

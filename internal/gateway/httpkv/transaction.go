@@ -38,13 +38,13 @@ func (f keyFields) key() ([]byte, error) {
 // step is an operation of a transaction, as clients write it.
 type step struct {
 	keyFields
+	conditionFields
 	Operation   string  `json:"operation"`
 	Value       *string `json:"value"`
 	ValueBase64 []byte  `json:"value_base64"`
 	TTL         *string `json:"ttl"`
-	// By and If stay as they came. null comes from a number or a version that a program lacks, and must not mean the default.
+	// By stays as it came. null comes from a number that a program lacks, and must not mean the default.
 	By json.RawMessage `json:"by"`
-	If json.RawMessage `json:"if"`
 }
 
 func (x *exchange) transaction() error {
@@ -131,7 +131,7 @@ func parseList[In, Out any](body []byte, most int, example string, convert func(
 		var converted Out
 		err := in.Decode(&object)
 		if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-			err = fmt.Errorf("unexpected %s: an operation is an object, its field by is a whole number, and all others are strings", e.Value)
+			err = fmt.Errorf("unexpected %s: an operation is an object, its fields by, if_at_least and if_at_most are whole numbers, and all others are strings", e.Value)
 		}
 		if err == nil {
 			converted, err = convert(object)
@@ -185,23 +185,6 @@ func (s step) operation() (op client.Operation, err error) {
 			return op, err
 		}
 	}
-	if s.If != nil {
-		op.If, err = parseIf(s.If)
-	}
+	op.If, err = s.condition()
 	return op, err
-}
-
-func parseIf(raw json.RawMessage) (client.CallOption, error) {
-	var text string
-	_ = json.Unmarshal(raw, &text) // what is no string stays empty, and is refused
-	switch text {
-	case "absent":
-		return client.IfAbsent(), nil
-	case "present":
-		return client.IfPresent(), nil
-	}
-	if when, err := ifVersion(text); err == nil {
-		return when, nil
-	}
-	return nil, errors.New(`if must be "absent", "present" or a version`)
 }
