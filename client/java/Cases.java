@@ -118,7 +118,7 @@ final class Cases {
     }
 
     private Kvasir.Option[] options(Map<?, ?> c) {
-        return c.entrySet().stream().map(field -> switch ((String) field.getKey()) {
+        var given = c.entrySet().stream().filter(field -> !(field.getValue() instanceof Map)).map(field -> switch ((String) field.getKey()) {
             case "call", "client", "times", "operation", "operations", "key", "keys", "value", "suffix", "prefix" -> null;
             case "ttl" -> field.getValue().equals("keep") ? Kvasir.KEEP : Kvasir.ttl(time(c, "ttl"));
             case "timeout" -> Kvasir.timeout(time(c, "timeout"));
@@ -141,7 +141,16 @@ final class Cases {
                 default -> Kvasir.ifVersion((String) field.getValue());
             };
             default -> new Kvasir.Option((String) field.getKey(), field.getValue().toString());
-        }).filter(Objects::nonNull).toArray(Kvasir.Option[]::new);
+        }).filter(Objects::nonNull);
+        return Stream.concat(given, c.get("condition") instanceof Map<?, ?> condition ? onValue(condition) : Stream.empty()).toArray(Kvasir.Option[]::new);
+    }
+
+    private static Stream<Kvasir.Option> onValue(Map<?, ?> c) {
+        return c.keySet().stream().map(name -> switch ((String) name) {
+            case "least" -> Kvasir.ifAtLeast(Long.parseLong((String) c.get(name)));
+            case "most" -> Kvasir.ifAtMost(Long.parseLong((String) c.get(name)));
+            default -> Kvasir.ifEquals(bytes(c, "value"));
+        });
     }
 
     private static String shown(Optional<Kvasir.Stored> got) { return got.map(r -> hex(r.value()) + (r.expiresAt() == null ? "" : " expires") + (r.type() == null ? "" : r.type())).orElse("none"); }

@@ -37,6 +37,11 @@ public final class Kvasir {
 
     public static final Option ABSENT = ifVersion("absent"), PRESENT = ifVersion("present");
     public static Option ifVersion(String version) { return new Option("if", Objects.requireNonNull(version)); }
+    /** The key has exactly this value. Outside a transaction, it can have up to 16 KiB. */
+    public static Option ifEquals(byte[] value) { return new Option("if_equals bytes", new String(value, ISO_8859_1)); }
+    /** Bounds of the number that the key has before the write. A write may have both. A key without a value counts as 0. */
+    public static Option ifAtLeast(long least) { return new Option("if_at_least", Long.toString(least)); }
+    public static Option ifAtMost(long most) { return new Option("if_at_most", Long.toString(most)); }
     /** KEEP leaves the expiry as it is, in a conditional namespace. */
     public static final Option FOR_EVER = new Option("ttl", "never"), KEEP = new Option("ttl", "keep");
     public static Option ttl(Duration ttl) { return new Option("ttl", ttl.toMillis() + "ms"); }
@@ -53,7 +58,7 @@ public final class Kvasir {
     public static Option limit(long records) { return new Option("limit", Long.toString(records)); }
     public static Option from(String token) { return new Option("token", Objects.requireNonNull(token)); }
     public static final Option KEYS_ONLY = new Option("keys_only", "true"), IN_ORDER = new Option("in_order", "true");
-    /** Makes a scan within one partition begin with its last key. */
+    /** Makes a scan begin with its last key. */
     public static final Option REVERSE = new Option("reverse", "true");
     public static final Option FROM_START = new Option("from_start", "true");
     public static byte[] utf8(String text) { return text.getBytes(UTF_8); }
@@ -103,6 +108,7 @@ public final class Kvasir {
     }
 
     private static final int CLOCK_MARGIN = 500; // how far the clocks of three nodes may be apart
+    private static final int MAX_EQUALS_BYTES = 16 << 10; // escaped, such a value still fits into a URL
     private record Clock(long cluster, long heard) {}
     private final List<String> endpoints;
     private final String namespace, authorization;
@@ -174,7 +180,11 @@ public final class Kvasir {
             var fields = new StringJoiner(",", "{", "}").add("\"operation\":" + quote(op.kind.equals("increment") ? "incr" : op.kind));
             fields.add("\"key_base64\":" + base64(op.key));
             if (op.value != null) fields.add("\"value_base64\":" + base64(op.value));
-            arguments(null, null, op.options).forEach((name, value) -> fields.add(quote(name) + ":" + (name.equals("by") ? Long.valueOf(value) : quote(value))));
+            arguments(null, null, op.options).forEach((name, value) -> fields.add(switch (name) {
+                case "by", "if_at_least", "if_at_most" -> quote(name) + ":" + Long.parseLong(value);
+                case "if_equals" -> "\"if_equals_base64\":" + base64(value.getBytes(ISO_8859_1));
+                default -> quote(name) + ":" + quote(value);
+            }));
             body.add(fields.toString());
         }
         return call("transaction", arguments(null, null, options), utf8(body.toString()),
@@ -415,6 +425,8 @@ public final class Kvasir {
         // What stays in the query is refused by the node, such as the condition of a read.
         String id = writes ? query.remove("request_id") : null, condition = writes ? query.remove("if") : null, prefer = query.remove("prefer");
         String method = body == null ? "GET" : "POST", key = query.getOrDefault("key", ""); // proxies repeat a PUT or DELETE, but no POST
+        if (query.getOrDefault("if_equals", "").length() > MAX_EQUALS_BYTES)
+            throw new Failure("BAD_REQUEST", "the value of the condition has more than 16 KiB: use a transaction, or the version as the condition", 400);
         var request = HttpRequest.newBuilder();
         if (authorization != null) request.header("Authorization", authorization);
         if (prefer != null) request.header("Prefer", prefer);

@@ -3,7 +3,7 @@
 /* eslint-env node */
 import { createInterface } from "node:readline";
 import { setTimeout } from "node:timers/promises";
-import { Client, KvasirError } from "./kvasir.mjs";
+import { Client, KvasirError, atLeast, atMost, between, equals } from "./kvasir.mjs";
 
 const clients = {}, locks = [];
 let changes, seen, mirror, version;
@@ -47,9 +47,16 @@ const calls = {
   },
 };
 
+function onValue({ value, least, most }) {
+  if (value) return equals(value);
+  if (least && most) return between(BigInt(least), BigInt(most));
+  return least ? atLeast(BigInt(least)) : atMost(BigInt(most));
+}
+
 function converted(name, v) {
   if (["key", "value", "suffix", "prefix", "start", "end"].includes(name)) return Buffer.from(v, "hex");
   if (name === "keys") return v.map((key) => Buffer.from(key, "hex"));
+  if (name === "condition" && v instanceof Object) return onValue(v);
   if (name === "condition") return v === "last" ? version : v;
   if (name !== "") return v;
   return Object.fromEntries(Object.entries(v).map(([field, value]) => [field.replace(/_(.)/g, (_, c) => c.toUpperCase()), value]));

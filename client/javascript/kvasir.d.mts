@@ -1,6 +1,27 @@
+/**
+ * The key has exactly this value. Outside a transaction, it can have up to 16 KiB.
+ * @param {Data} value
+ */
+export function equals(value: Data): ValueCondition;
+/**
+ * The value is at least this number. A key without a value counts as 0.
+ * @param {number | bigint} least
+ */
+export function atLeast(least: number | bigint): ValueCondition;
+/**
+ * The value is at most this number. A key without a value counts as 0.
+ * @param {number | bigint} most
+ */
+export function atMost(most: number | bigint): ValueCondition;
+/**
+ * Both atLeast and atMost.
+ * @param {number | bigint} least @param {number | bigint} most
+ */
+export function between(least: number | bigint, most: number | bigint): ValueCondition;
 /** @typedef {Uint8Array | string} Data */
 /** @typedef {number | string} Quorum A count, a share such as "40%", "one", "quorum" or "all". */
 /** @typedef {number | "keep"} Ttl Milliseconds, Infinity for a value that does not expire, or KEEP. */
+/** @typedef {string | ValueCondition} Condition ABSENT, PRESENT, a version, or what equals, atLeast, atMost and between return. */
 /** @typedef {{ key: Uint8Array, value: Uint8Array, text: string, version: string, expiresAt: Date | null }} StoredRecord */
 /** @typedef {StoredRecord & { keyText: string, type?: string }} ReadRecord */
 /** @typedef {{ kind: ReadChange["kind"], record: StoredRecord | null, token: string | null }} Change */
@@ -22,8 +43,8 @@
  * @property {Data} [value]
  * @property {number | bigint} [by]
  * @property {Ttl} [ttl]
- * @property {string} [condition]
- * @property {string} [if] Another name of condition.
+ * @property {Condition} [condition]
+ * @property {Condition} [if] Another name of condition.
  */
 /**
  * A lock ends after its time to live unless it is renewed. Then renew and release fail with LockLost. The token is greater than
@@ -31,13 +52,27 @@
  * @typedef {{ token: bigint, renew: () => Promise<Receipt>, release: () => Promise<Receipt> }} Lock
  */
 /** @typedef {{ signal?: AbortSignal, timeout?: number }} CallOptions */
-/** @typedef {CallOptions & { condition?: string, requestId?: string }} WriteOptions */
+/** @typedef {CallOptions & { condition?: Condition, requestId?: string }} WriteOptions */
 /** @typedef {{ prefix?: Data, start?: Data, end?: Data }} KeyRange */
 export const VERSION: "0.1.0";
 export const ABSENT: "absent";
 export const PRESENT: "present";
 /** The time to live of a put that leaves the expiry as it is, in a conditional namespace. */
 export const KEEP: "keep";
+/** What equals, atLeast, atMost and between return. It is about the value before the write. */
+export class ValueCondition {
+    /** @param {{ if_equals?: Uint8Array, if_at_least?: bigint, if_at_most?: bigint }} fields */
+    constructor(fields: {
+        if_equals?: Uint8Array;
+        if_at_least?: bigint;
+        if_at_most?: bigint;
+    });
+    fields: {
+        if_equals?: Uint8Array | undefined;
+        if_at_least?: bigint | undefined;
+        if_at_most?: bigint | undefined;
+    };
+}
 /** The reason is for programs, such as CONDITION_FAILED. A write had no effect unless the error is an OutcomeUnknown. */
 export class KvasirError extends Error {
     /** @param {any} doc @param {number} status */
@@ -113,7 +148,7 @@ export class Client {
     getAll(keys: Data[], options?: CallOptions | undefined, ...more: never[]): Promise<(ReadRecord | null)[]>;
     /** @param {Data} key @param {Data} value @param {WriteOptions & { ttl?: Ttl, w?: Quorum }} [options] @returns {Promise<Receipt>} */
     put(key: Data, value: Data, options?: (CallOptions & {
-        condition?: string | undefined;
+        condition?: Condition | undefined;
         requestId?: string | undefined;
     } & {
         ttl?: Ttl | undefined;
@@ -121,7 +156,7 @@ export class Client {
     }) | undefined, ...more: never[]): Promise<Receipt>;
     /** @param {Data} key @param {WriteOptions & { w?: Quorum }} [options] @returns {Promise<Receipt>} */
     delete(key: Data, options?: (CallOptions & {
-        condition?: string | undefined;
+        condition?: Condition | undefined;
         requestId?: string | undefined;
     } & {
         w?: Quorum | undefined;
@@ -131,7 +166,7 @@ export class Client {
      * @param {Data} key @param {number} ttl @param {WriteOptions & { w?: Quorum, r?: Quorum }} [options] @returns {Promise<Receipt>}
      */
     setTtl(key: Data, ttl: number, options?: (CallOptions & {
-        condition?: string | undefined;
+        condition?: Condition | undefined;
         requestId?: string | undefined;
     } & {
         w?: Quorum | undefined;
@@ -142,7 +177,7 @@ export class Client {
      * @param {Data} key @param {number | bigint} [by] @param {WriteOptions & { ttl?: number }} [options] @returns {Promise<bigint>}
      */
     increment(key: Data, by?: number | bigint | undefined, options?: (CallOptions & {
-        condition?: string | undefined;
+        condition?: Condition | undefined;
         requestId?: string | undefined;
     } & {
         ttl?: number | undefined;
@@ -152,7 +187,7 @@ export class Client {
      * @param {Data} key @param {Data} suffix @param {WriteOptions & { ttl?: number }} [options] @returns {Promise<number>}
      */
     append(key: Data, suffix: Data, options?: (CallOptions & {
-        condition?: string | undefined;
+        condition?: Condition | undefined;
         requestId?: string | undefined;
     } & {
         ttl?: number | undefined;
@@ -249,6 +284,10 @@ export type Quorum = number | string;
  * Milliseconds, Infinity for a value that does not expire, or KEEP.
  */
 export type Ttl = number | "keep";
+/**
+ * ABSENT, PRESENT, a version, or what equals, atLeast, atMost and between return.
+ */
+export type Condition = string | ValueCondition;
 export type StoredRecord = {
     key: Uint8Array;
     value: Uint8Array;
@@ -303,11 +342,11 @@ export type Operation = {
     value?: Data | undefined;
     by?: number | bigint | undefined;
     ttl?: Ttl | undefined;
-    condition?: string | undefined;
+    condition?: Condition | undefined;
     /**
      * Another name of condition.
      */
-    if?: string | undefined;
+    if?: Condition | undefined;
 };
 /**
  * A lock ends after its time to live unless it is renewed. Then renew and release fail with LockLost. The token is greater than
@@ -323,7 +362,7 @@ export type CallOptions = {
     timeout?: number;
 };
 export type WriteOptions = CallOptions & {
-    condition?: string;
+    condition?: Condition;
     requestId?: string;
 };
 export type KeyRange = {

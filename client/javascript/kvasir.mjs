@@ -8,6 +8,7 @@
 /** @typedef {Uint8Array | string} Data */
 /** @typedef {number | string} Quorum A count, a share such as "40%", "one", "quorum" or "all". */
 /** @typedef {number | "keep"} Ttl Milliseconds, Infinity for a value that does not expire, or KEEP. */
+/** @typedef {string | ValueCondition} Condition ABSENT, PRESENT, a version, or what equals, atLeast, atMost and between return. */
 /** @typedef {{ key: Uint8Array, value: Uint8Array, text: string, version: string, expiresAt: Date | null }} StoredRecord */
 /** @typedef {StoredRecord & { keyText: string, type?: string }} ReadRecord */
 /** @typedef {{ kind: ReadChange["kind"], record: StoredRecord | null, token: string | null }} Change */
@@ -29,8 +30,8 @@
  * @property {Data} [value]
  * @property {number | bigint} [by]
  * @property {Ttl} [ttl]
- * @property {string} [condition]
- * @property {string} [if] Another name of condition.
+ * @property {Condition} [condition]
+ * @property {Condition} [if] Another name of condition.
  */
 /**
  * A lock ends after its time to live unless it is renewed. Then renew and release fail with LockLost. The token is greater than
@@ -38,7 +39,7 @@
  * @typedef {{ token: bigint, renew: () => Promise<Receipt>, release: () => Promise<Receipt> }} Lock
  */
 /** @typedef {{ signal?: AbortSignal, timeout?: number }} CallOptions */
-/** @typedef {CallOptions & { condition?: string, requestId?: string }} WriteOptions */
+/** @typedef {CallOptions & { condition?: Condition, requestId?: string }} WriteOptions */
 /** @typedef {{ prefix?: Data, start?: Data, end?: Data }} KeyRange */
 
 export const VERSION = "0.1.0";
@@ -49,6 +50,49 @@ export const KEEP = "keep";
 
 const CLOCK_MARGIN = 500; // how far the clocks of three nodes may be apart
 const CALL = ["signal", "timeout"], WRITE = [...CALL, "condition", "requestId"], RANGE = ["prefix", "start", "end"];
+const MAX_EQUALS_BYTES = 16 << 10; // escaped, such a value still fits into a URL
+
+// Conditions on values
+
+/** What equals, atLeast, atMost and between return. It is about the value before the write. */
+export class ValueCondition {
+  /** @param {{ if_equals?: Uint8Array, if_at_least?: bigint, if_at_most?: bigint }} fields */
+  constructor(fields) {
+    this.fields = fields;
+  }
+}
+
+/**
+ * The key has exactly this value. Outside a transaction, it can have up to 16 KiB.
+ * @param {Data} value
+ */
+export function equals(value) {
+  return new ValueCondition({ if_equals: bytes(value) });
+}
+
+/**
+ * The value is at least this number. A key without a value counts as 0.
+ * @param {number | bigint} least
+ */
+export function atLeast(least) {
+  return new ValueCondition({ if_at_least: whole("the bound", least) });
+}
+
+/**
+ * The value is at most this number. A key without a value counts as 0.
+ * @param {number | bigint} most
+ */
+export function atMost(most) {
+  return new ValueCondition({ if_at_most: whole("the bound", most) });
+}
+
+/**
+ * Both atLeast and atMost.
+ * @param {number | bigint} least @param {number | bigint} most
+ */
+export function between(least, most) {
+  return new ValueCondition({ ...atLeast(least).fields, ...atMost(most).fields });
+}
 
 // Errors
 
@@ -173,7 +217,7 @@ export class Client {
    */
   async increment(key, by = 1, options, /** @type {never[]} */ ...more) {
     const o = checked("increment", options, ["ttl", ...WRITE], more);
-    return this.cluster.call("incr", { key: keyOf(key), by: whole(by), ttl: ttlOf(o.ttl) }, bytes(""), o, (text) => BigInt(parseExactly(text).value));
+    return this.cluster.call("incr", { key: keyOf(key), by: whole("by", by), ttl: ttlOf(o.ttl) }, bytes(""), o, (text) => BigInt(parseExactly(text).value));
   }
 
   /**
@@ -437,6 +481,7 @@ class Cluster {
   async call(operation, query, body, options, parse) {
     const { signal } = options, writes = body !== undefined && operation !== "getall", identified = options.requestId !== undefined;
     const headers = headersOf(this.headers, options), key = latin1(query.key || bytes("")), count = this.endpoints.length;
+    query = { ...query, ...conditionQuery(options) };
     if (writes && this.abandoned.has(key)) await sleep(Number(this.abandoned.get(key)) - performance.now(), signal);
     const end = performance.now() + this.timeoutOf(options);
     const method = body ? "POST" : "GET"; // proxies repeat a PUT or DELETE, but no POST
@@ -682,7 +727,9 @@ function checked(method, options, known, more = []) {
   }
   const unknown = Object.keys(given).find((name) => !known.includes(name));
   if (unknown !== undefined) throw new TypeError(`unknown option ${unknown}: ${method} has ${known.join(", ")}`);
-  if ("condition" in given && typeof given.condition !== "string") throw new TypeError("the condition must be ABSENT, PRESENT or a version");
+  if ("condition" in given && typeof given.condition !== "string" && !(given.condition instanceof ValueCondition)) {
+    throw new TypeError("the condition must be ABSENT, PRESENT, a version, or the result of equals, atLeast, atMost or between");
+  }
   if (given.signal !== undefined && !(given.signal instanceof AbortSignal)) throw new TypeError("the signal must be an AbortSignal");
   return given;
 }
@@ -691,10 +738,22 @@ function checked(method, options, known, more = []) {
 function headersOf(common, { condition, requestId, prefer }) {
   const headers = new Headers(common);
   if (condition === ABSENT) headers.set("If-None-Match", "*");
-  else if (condition !== undefined) headers.set("If-Match", condition === PRESENT ? "*" : `"${condition}"`);
+  else if (typeof condition === "string") headers.set("If-Match", condition === PRESENT ? "*" : `"${condition}"`);
   if (requestId !== undefined) headers.set("Idempotency-Key", requestId || "empty");
   if (prefer) headers.set("Prefer", prefer);
   return headers;
+}
+
+/**
+ * Returns the parameters of a condition on the value.
+ * @param {WriteOptions} options
+ */
+function conditionQuery({ condition }) {
+  const query = condition instanceof ValueCondition ? condition.fields : {};
+  if (query.if_equals && query.if_equals.length > MAX_EQUALS_BYTES) {
+    throw new TypeError("the value of the condition has more than 16 KiB: use a transaction, or the version as the condition");
+  }
+  return query;
 }
 
 /** @param {string} text */
@@ -713,11 +772,15 @@ function endpointOf(text) {
 function operationOf(op) {
   const o = checked("an operation", op, ["operation", "key", "value", "by", "ttl", "condition", "if"]);
   if ("condition" in o && "if" in o) throw new TypeError("an operation has condition or if, which mean the same, but not both");
+  const condition = "if" in o ? o.if || null : o.condition, onValue = condition instanceof ValueCondition;
+  const { if_equals: wanted, ...bounds } = onValue ? condition.fields : { if_equals: undefined };
   const text = JSON.stringify({
     operation: o.operation === "increment" ? "incr" : o.operation, key_base64: base64(keyOf(o.key)), ttl: ttlOf(o.ttl),
-    value_base64: o.value === undefined ? undefined : base64(bytes(o.value)), if: "if" in o ? o.if || null : o.condition,
+    value_base64: o.value === undefined ? undefined : base64(bytes(o.value)),
+    if: onValue ? undefined : condition, if_equals_base64: wanted && base64(wanted),
   });
-  return "by" in o ? `${text.slice(0, -1)},"by":${whole(o.by)}}` : text;
+  const numbers = Object.entries("by" in o ? { by: whole("by", o.by), ...bounds } : bounds);
+  return `${text.slice(0, -1)}${numbers.map(([name, n]) => `,"${name}":${n}`).join("")}}`;
 }
 
 /** @param {KeyRange} range */
@@ -759,10 +822,10 @@ function ttlOf(ttl) {
   return millis("ttl", ttl) === Infinity ? "never" : `${Math.round(millis("ttl", ttl))}ms`;
 }
 
-/** @param {unknown} by */
-function whole(by) {
-  if (Number.isSafeInteger(by) || typeof by === "bigint" || (typeof by === "string" && /^[-+]?\d+$/.test(by))) return BigInt(String(by));
-  throw new TypeError(`by is ${typeof by === "object" ? "no number" : by}: want a whole number, or a bigint beyond 53 bits`);
+/** @param {string} name @param {unknown} n */
+function whole(name, n) {
+  if (Number.isSafeInteger(n) || typeof n === "bigint" || (typeof n === "string" && /^[-+]?\d+$/.test(n))) return BigInt(String(n));
+  throw new TypeError(`${name} is ${typeof n === "object" ? "no number" : n}: want a whole number, or a bigint beyond 53 bits`);
 }
 
 /**

@@ -6,7 +6,7 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { test } from "node:test";
 import { inspect } from "node:util";
-import { ABSENT, Client, ConditionFailed, KvasirError, LockHeld, LockLost, OutcomeUnknown, VERSION } from "./kvasir.mjs";
+import { ABSENT, Client, ConditionFailed, KvasirError, LockHeld, LockLost, OutcomeUnknown, VERSION, atLeast, atMost, between, equals } from "./kvasir.mjs";
 
 const endpoint = process.env.ENDPOINT, db = new Client(endpoint, { namespace: "shop", timeout: 60000 });
 
@@ -23,6 +23,8 @@ test("an argument that is not understood is an error", async () => {
     [/want a whole number/, () => db.increment("js/k", { ttl: 1000 })], [/want a whole number/, () => db.increment("js/k", 2 ** 53)],
     [/a key is/, () => db.get({ id: 1 })], [/a key is/, () => db.put(undefined, "v")], [/JSON.stringify/, () => db.put("js/k", {})],
     [/condition must be/, () => db.put("js/k", "v", { condition: undefined })], [/array of keys/, () => db.getAll("js/k")],
+    [/a bigint beyond 53 bits/, () => atLeast(2 ** 53)], [/want a whole number/, () => atMost(0.5)], [/want a whole number/, () => between(1)],
+    [/strings or Uint8Arrays/, () => equals()], [/condition must be/, () => db.put("js/k", "v", { condition: { atLeast: 1 } })],
     [/array of operations/, () => db.transaction({ operation: "delete", key: "js/k" })], [/AbortSignal/, () => db.watch({ signal: new AbortController() })],
   ];
   for (const [message, mistake] of mistakes) await assert.rejects(async () => mistake(), { name: "TypeError", message }, String(mistake));

@@ -95,11 +95,21 @@ def shown(got: Any) -> str:
     return str(got).lower()
 
 
+def on_value(c: dict[str, Any]) -> kvasir.ValueCondition:
+    if "value" in c:
+        return kvasir.equals(c["value"])
+    if len(c) == 2:
+        return kvasir.between(int(c["least"]), int(c["most"]))
+    return kvasir.at_least(int(c["least"])) if "least" in c else kvasir.at_most(int(c["most"]))
+
+
 def converted(name: str, value: Any) -> Any:
     if name in ("key", "value", "suffix", "prefix", "start", "end"):
         return bytes.fromhex(value)
     if name in ("ttl", "wait", "timeout"):
         return kvasir.KEEP if value == "keep" else value / 1000
+    if name == "condition" and isinstance(value, dict):
+        return on_value(value)
     return [bytes.fromhex(key) for key in value] if name == "keys" else value
 
 

@@ -45,6 +45,39 @@ _BROKEN = (OSError, EOFError, http.client.HTTPException)
 _UNREADABLE = (ValueError, LookupError, TypeError)  # what reading a document raises if it was cut off, or is another one
 _CLOCK_MARGIN = 0.5  # how far the clocks of three nodes may be apart
 _MAX_IDLE = 30  # firewalls and proxies drop connections that are idle for longer, often without telling
+_MAX_EQUALS_BYTES = 16 << 10  # escaped, such a value still fits into a URL
+
+
+# Conditions on values
+
+class ValueCondition:
+    """What equals, at_least, at_most and between return. It is about the value before the write."""
+
+    def __init__(self, **fields: bytes | int) -> None:
+        self._fields = fields
+
+
+Condition = Union[str, ValueCondition, None]
+
+
+def equals(value: Data) -> ValueCondition:
+    """The key has exactly this value. Outside a transaction, it can have up to 16 KiB."""
+    return ValueCondition(if_equals=_value(value))
+
+
+def at_least(least: int) -> ValueCondition:
+    """The value is at least this number. A key without a value counts as 0."""
+    return ValueCondition(if_at_least=_bound(least))
+
+
+def at_most(most: int) -> ValueCondition:
+    """The value is at most this number. A key without a value counts as 0."""
+    return ValueCondition(if_at_most=_bound(most))
+
+
+def between(least: int, most: int) -> ValueCondition:
+    """Both at_least and at_most."""
+    return ValueCondition(if_at_least=_bound(least), if_at_most=_bound(most))
 
 
 # What calls return
@@ -190,32 +223,32 @@ class AsyncClient:
         body = json.dumps([{"key_base64": _base64(_key(key))} for key in keys]).encode()
         return await self._cluster.call(_Request("getall", {}, timeout, body), lambda _, b: [r and _record(r) for r in json.loads(b)["records"]])
 
-    async def put(self, key: Data, value: Data, ttl: Seconds | None = None, w: Quorum = None, condition: str | None = ALWAYS, *,
+    async def put(self, key: Data, value: Data, ttl: Seconds | None = None, w: Quorum = None, condition: Condition = ALWAYS, *,
                   timeout: Seconds | None = None, request_id: str | None = None) -> Receipt:
-        query = {"key": _key(key), "ttl": _ttl(ttl), "w": w}
+        query = {"key": _key(key), "ttl": _ttl(ttl), "w": w, **_condition_query(condition)}
         return await self._cluster.call(_Request("put", query, timeout, _value(value), _write_headers(condition, request_id)), _receipt)
 
-    async def delete(self, key: Data, w: Quorum = None, condition: str | None = ALWAYS, *,
+    async def delete(self, key: Data, w: Quorum = None, condition: Condition = ALWAYS, *,
                      timeout: Seconds | None = None, request_id: str | None = None) -> Receipt:
-        query = {"key": _key(key), "w": w}
+        query = {"key": _key(key), "w": w, **_condition_query(condition)}
         return await self._cluster.call(_Request("delete", query, timeout, b"", _write_headers(condition, request_id)), _receipt)
 
-    async def set_ttl(self, key: Data, ttl: Seconds, condition: str | None = ALWAYS, *, w: Quorum = None, r: Quorum = None,
+    async def set_ttl(self, key: Data, ttl: Seconds, condition: Condition = ALWAYS, *, w: Quorum = None, r: Quorum = None,
                       timeout: Seconds | None = None, request_id: str | None = None) -> Receipt:
         """Changes when a value expires."""
-        query = {"key": _key(key), "ttl": _ttl(ttl), "w": w, "r": r}
+        query = {"key": _key(key), "ttl": _ttl(ttl), "w": w, "r": r, **_condition_query(condition)}
         return await self._cluster.call(_Request("ttl", query, timeout, b"", _write_headers(condition, request_id)), _receipt)
 
-    async def increment(self, key: Data, by: int = 1, *, ttl: Seconds | None = None, condition: str | None = ALWAYS,
+    async def increment(self, key: Data, by: int = 1, *, ttl: Seconds | None = None, condition: Condition = ALWAYS,
                         timeout: Seconds | None = None, request_id: str | None = None) -> int:
         """Returns the new number. ttl is for a key that has no value."""
-        query = {"key": _key(key), "by": str(by), "ttl": _ttl(ttl)}
+        query = {"key": _key(key), "by": str(by), "ttl": _ttl(ttl), **_condition_query(condition)}
         return await self._cluster.call(_Request("incr", query, timeout, b"", _write_headers(condition, request_id)), _number)
 
-    async def append(self, key: Data, suffix: Data, *, ttl: Seconds | None = None, condition: str | None = ALWAYS,
+    async def append(self, key: Data, suffix: Data, *, ttl: Seconds | None = None, condition: Condition = ALWAYS,
                      timeout: Seconds | None = None, request_id: str | None = None) -> int:
         """Returns the new length of the value. ttl is for a key that has no value."""
-        query = {"key": _key(key), "ttl": _ttl(ttl)}
+        query = {"key": _key(key), "ttl": _ttl(ttl), **_condition_query(condition)}
         return await self._cluster.call(_Request("append", query, timeout, _value(suffix), _write_headers(condition, request_id)), _number)
 
     async def transaction(self, operations: Iterable[Mapping[str, Any]], *,
@@ -295,25 +328,25 @@ class Client:
         """Returns the records of up to 100 keys as they were at one moment. It needs a conditional namespace."""
         return _run(self._db.get_all(keys, timeout=timeout))
 
-    def put(self, key: Data, value: Data, ttl: Seconds | None = None, w: Quorum = None, condition: str | None = ALWAYS, *,
+    def put(self, key: Data, value: Data, ttl: Seconds | None = None, w: Quorum = None, condition: Condition = ALWAYS, *,
             timeout: Seconds | None = None, request_id: str | None = None) -> Receipt:
         return _run(self._db.put(key, value, ttl, w, condition, timeout=timeout, request_id=request_id))
 
-    def delete(self, key: Data, w: Quorum = None, condition: str | None = ALWAYS, *,
+    def delete(self, key: Data, w: Quorum = None, condition: Condition = ALWAYS, *,
                timeout: Seconds | None = None, request_id: str | None = None) -> Receipt:
         return _run(self._db.delete(key, w, condition, timeout=timeout, request_id=request_id))
 
-    def set_ttl(self, key: Data, ttl: Seconds, condition: str | None = ALWAYS, *, w: Quorum = None, r: Quorum = None,
+    def set_ttl(self, key: Data, ttl: Seconds, condition: Condition = ALWAYS, *, w: Quorum = None, r: Quorum = None,
                 timeout: Seconds | None = None, request_id: str | None = None) -> Receipt:
         """Changes when a value expires."""
         return _run(self._db.set_ttl(key, ttl, condition, w=w, r=r, timeout=timeout, request_id=request_id))
 
-    def increment(self, key: Data, by: int = 1, *, ttl: Seconds | None = None, condition: str | None = ALWAYS,
+    def increment(self, key: Data, by: int = 1, *, ttl: Seconds | None = None, condition: Condition = ALWAYS,
                   timeout: Seconds | None = None, request_id: str | None = None) -> int:
         """Returns the new number. ttl is for a key that has no value."""
         return _run(self._db.increment(key, by, ttl=ttl, condition=condition, timeout=timeout, request_id=request_id))
 
-    def append(self, key: Data, suffix: Data, *, ttl: Seconds | None = None, condition: str | None = ALWAYS,
+    def append(self, key: Data, suffix: Data, *, ttl: Seconds | None = None, condition: Condition = ALWAYS,
                timeout: Seconds | None = None, request_id: str | None = None) -> int:
         """Returns the new length of the value. ttl is for a key that has no value."""
         return _run(self._db.append(key, suffix, ttl=ttl, condition=condition, timeout=timeout, request_id=request_id))
@@ -1087,11 +1120,24 @@ def _header(name: str, text: str) -> str:
     return text
 
 
-def _write_headers(condition: str | None, request_id: str | None) -> dict[str, str]:
+def _bound(number: int) -> int:
+    if isinstance(number, bool) or not isinstance(number, int):
+        raise TypeError(f"a bound is {number!r}: want an int")
+    return int(number)
+
+
+def _condition_query(condition: Condition) -> dict[str, Any]:
+    query: dict[str, Any] = condition._fields if isinstance(condition, ValueCondition) else {}
+    if len(query.get("if_equals", b"")) > _MAX_EQUALS_BYTES:
+        raise ValueError("the value of the condition has more than 16 KiB: use a transaction, or the version as the condition")
+    return query
+
+
+def _write_headers(condition: Condition, request_id: str | None) -> dict[str, str]:
     headers = {} if request_id is None else {"Idempotency-Key": _header("request_id", request_id) or "empty"}
     if condition == ABSENT:
         headers["If-None-Match"] = "*"
-    elif condition is not None and condition != ALWAYS:
+    elif condition is not None and condition != ALWAYS and not isinstance(condition, ValueCondition):
         headers["If-Match"] = "*" if condition == PRESENT else f'"{_header("condition (ABSENT, PRESENT or a version)", condition)}"'
     return headers
 
@@ -1105,6 +1151,12 @@ def _operation(op: Mapping[str, Any]) -> dict[str, Any]:
     for name, value in op.items():  # the node refuses other names
         if name in ("key", "value"):
             doc[name + "_base64"] = _base64(_key(value) if name == "key" else _value(value))
+        elif name in ("condition", "if") and isinstance(value, ValueCondition):
+            for field, given in value._fields.items():
+                if isinstance(given, bytes):
+                    doc[field + "_base64"] = _base64(given)
+                else:
+                    doc[field] = given
         elif name == "condition":
             doc.update({} if value in (None, ALWAYS) else {"if": value})
         else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import multiprocessing
+import json
 import os
 import pickle
 import socket
@@ -167,6 +168,8 @@ class Arguments(unittest.TestCase):
             ("seconds or a timedelta", lambda: loose.put("k", "v", True)), ("seconds or a timedelta", lambda: loose.lock("k", None)),
             ("a list of keys", lambda: loose.get_all("key")), ("list of operations", lambda: loose.transaction({"operation": "delete", "key": "k"})),
             ("condition", lambda: loose.put("k", "v", condition=kvasir.Receipt("1.0@1", 1, 1))), ("a key is", lambda: loose.scan(["prefix"])),
+            ("want an int", lambda: kvasir.at_least(True)), ("want an int", lambda: kvasir.between(0, json.loads("1e18"))),
+            ("want an int", lambda: kvasir.at_most(json.loads("null"))), ("a value is", lambda: kvasir.equals(json.loads("null"))),
         ]
         for text, mistake in mistakes:
             self.assertRaisesRegex(TypeError, text, mistake)

@@ -22,7 +22,7 @@ type goCall struct {
 	Endpoints                                       []string
 	Key, Value, Suffix, Prefix, Start, End          hexBytes
 	Keys                                            []hexBytes
-	Condition, If                                   string
+	Condition, If                                   any
 	RequestID                                       string `json:"request_id"`
 	KeysOnly                                        bool   `json:"keys_only"`
 	Reverse                                         bool
@@ -175,7 +175,7 @@ func (d *goDriver) use(ctx context.Context, db *client.Client, c goCall) (_ stri
 	case "delete":
 		_, err = db.Delete(ctx, c.Key, options...)
 	case "set_ttl":
-		_, err = db.SetTTL(ctx, c.Key, c.ttl())
+		_, err = db.SetTTL(ctx, c.Key, c.ttl(), options...)
 	case "increment":
 		number, err = db.Increment(ctx, c.Key, c.By, options...)
 		return fmt.Sprint(number.Value), err
@@ -213,7 +213,7 @@ func (d *goDriver) options(c goCall) (all []client.CallOption) {
 	add(c.R != "", client.R(c.R))
 	add(c.Reverse, client.Reverse())
 	add(c.FromStart, client.FromStart())
-	add(c.Condition != "", d.condition(c.Condition))
+	add(c.Condition != nil, d.condition(c.Condition))
 	return all
 }
 
@@ -225,7 +225,27 @@ func (c goCall) ttl() time.Duration {
 	return time.Duration(millis) * time.Millisecond
 }
 
-func (d *goDriver) condition(text string) client.CallOption {
+func onValue(c object) client.CallOption {
+	if text, ok := c["value"].(string); ok {
+		value, _ := hex.DecodeString(text) // convert has written it
+		return client.IfEquals(value)
+	}
+	least, noLeast := strconv.ParseInt(fmt.Sprint(c["least"]), 10, 64)
+	most, noMost := strconv.ParseInt(fmt.Sprint(c["most"]), 10, 64)
+	switch {
+	case noMost != nil:
+		return client.IfAtLeast(least)
+	case noLeast != nil:
+		return client.IfAtMost(most)
+	}
+	return client.IfBetween(least, most)
+}
+
+func (d *goDriver) condition(given any) client.CallOption {
+	if c, ok := given.(object); ok {
+		return onValue(c)
+	}
+	text, _ := given.(string)
 	switch text {
 	case "":
 		return nil
@@ -244,7 +264,7 @@ func (d *goDriver) transaction(ctx context.Context, db *client.Client, c goCall)
 	ops := make([]client.Operation, len(c.Operations))
 	for i, op := range c.Operations {
 		ops[i] = client.Operation{
-			Key: op.Key, Value: op.Value, TTL: op.ttl(), By: op.By, If: d.condition(op.Condition + op.If), Delete: op.Operation == "delete",
+			Key: op.Key, Value: op.Value, TTL: op.ttl(), By: op.By, If: d.condition(cmp.Or(op.Condition, op.If)), Delete: op.Operation == "delete",
 			Check: op.Operation == "check", Increment: strings.HasPrefix(op.Operation, "incr"), Append: op.Operation == "append",
 		}
 	}

@@ -40,7 +40,8 @@ func needs(t *testing.T, program string) {
 }
 
 // testCase is a line of client/cases.jsonl. Its other fields are the call and its arguments. Keys and values are escaped as in a URL, and in an
-// answer they stand between < and >.
+// answer they stand between < and >. A condition on the value is an object with value, or with least and most. The bounds are strings, because
+// JavaScript would round numbers.
 type testCase struct {
 	line []byte
 	// Before and Meanwhile are what bench.disturb does.
@@ -148,6 +149,10 @@ func convert(t *testing.T, call object, token string) {
 		case "operations":
 			for _, op := range list(v) {
 				convert(t, op.(object), token)
+			}
+		case "condition":
+			if onValue, ok := v.(object); ok {
+				convert(t, onValue, token)
 			}
 		case "token":
 			call[name] = token
