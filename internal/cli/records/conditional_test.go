@@ -45,6 +45,48 @@ func testConditions(t *testing.T, f *clitest.Cluster) {
 	}
 }
 
+func TestConditionsOnValues(t *testing.T) {
+	clitest.Simulate(t, sim.Config{Nodes: 3}, testConditionsOnValues)
+}
+
+func testConditionsOnValues(t *testing.T, f *clitest.Cluster) {
+	f.Run("namespace", "create", "bank", "--conditional").Want(t, 0)
+	for _, c := range []struct {
+		args string
+		code int
+		says string
+	}{
+		{"incr zoe 40 --if-at-least -1 --if-at-most 0", 0, "40"},
+		{"incr zoe --if-at-least 30 -- -30", 0, "10"},
+		{"incr zoe --if-at-least 30 -- -30", 5, "refused"},
+		{"put zoe 0 --if-at-most 9", 5, "refused"},
+		{"ttl zoe 1h --if-equals 010", 5, "refused"},
+		{"del zoe --if-equals=", 5, "refused"},
+		{"append zoe x --if-equals 10", 0, "3"},
+		{"put zoe 0 --if-at-least 0", 1, "number"},
+		{"put zoe --value= --if-equals 10x", 0, "version"},
+		{"del zoe --if-equals=", 0, "version"},
+		{"put zoe 0 --if-at-least 2 --if-at-most 1", 2, "exchange the bounds"},
+		{"put zoe 0 --if-at-least 1.5", 2, "whole number"},
+		{"put zoe 0 --if-equals 1 --if-at-most 1", 2, "if-equals"},
+		{"put zoe 0 --if-absent --if-at-least 1", 2, "if-absent"},
+		{"del a b --if-at-most 0", 2, "give one KEY"},
+		{"ttl zoe --if-equals 1", 2, "--if-equals needs a new TTL"},
+	} {
+		f.Run(append([]string{strings.Fields(c.args)[0], "-n", "bank"}, strings.Fields(c.args)[1:]...)...).Want(t, c.code, c.says)
+	}
+	run := func(lines string) clitest.Ran {
+		return f.RunWith(func(a *cli.App) { a.Stdin = strings.NewReader(lines) }, "transaction", "-n", "bank")
+	}
+	run("put state '-is open'\nput empty ''").Want(t, 0)
+	const pay = "check state --if-equals '-is open'\ncheck empty --if-equals ''\nincr zoe --if-at-least -20 -30 --if-at-most=0\nincr bob 30"
+	run(pay).Want(t, 0, "incr zoe: -30")
+	run(pay).Want(t, 5, `line 3: key "zoe"`)
+	run("check state --if-equals open\nincr bob").Want(t, 5, `line 1: key "state"`)
+	run("incr bob --if-at-least 2 --if-at-most 1").Want(t, 2, "exchange the bounds")
+	f.Run("get", "bob", "-n", "bank").Want(t, 0, "30")
+}
+
 func TestIncrAndAppend(t *testing.T) {
 	clitest.Simulate(t, sim.Config{Nodes: 3}, testIncrAndAppend)
 }

@@ -21,11 +21,13 @@ func Incr(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 		Short: "Increment a counter, and print the result",
 		Long: `Adds NUMBER, or 1, to the value of a key and prints the result. The value must be a whole number of
 at most 64 bits; a key without a value counts as 0. To subtract, put a negative number after --.
+With --if-at-least or --if-at-most, the value must be within these bounds before the increment.
+Otherwise nothing is written, and the exit code is 5.
 
 No increment is lost or applied twice, even if nodes or connections fail. The namespace must be of
 the kind redis or conditional (see kvctl namespace).`,
 		Example: `  kvctl incr visits -n counters
-  kvctl incr stock/17 -n shop -- -3
+  kvctl incr stock/17 -n shop --if-at-least 3 -- -3
   kvctl incr requests/alice -n limits --ttl 1m`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			by := int64(1)

@@ -35,16 +35,17 @@ A key has 1 B to 4 KiB. A value has from 0 B up to the limit of the cluster (see
 The output shows the version that was written, and how many of the key's N replicas had the write
 when it was acknowledged. The other replicas receive it in the background.
 
-With --if-absent, --if-present or --if-version, the write is conditional. If the condition is not
-met, nothing is written, and the exit code is 5. Conditions need a namespace of the kind redis or
-conditional (see kvctl namespace).`,
+With one of the flags that begin with --if, the write is conditional. Only --if-at-least and
+--if-at-most can be combined. If the condition is not met, nothing is written, and the exit code is
+5. Conditions need a namespace of the kind redis or conditional (see kvctl namespace).`,
 		Example: `  kvctl put greeting hello
   kvctl put photo @photo.jpg -w all
   pg_dump shop | gzip | kvctl put backup -
   kvctl put handle --value @zoe
   kvctl put session token --ttl 30m
   kvctl put greeting hello -n wide -w 40% --trace
-  kvctl put name/zoe 4711 -n accounts --if-absent`,
+  kvctl put name/zoe 4711 -n accounts --if-absent
+  kvctl put order/17 paid -n shop --if-equals open`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 2 && slices.Contains([]string{"ex", "px", "exat", "pxat"}, strings.ToLower(args[2])) {
 				return fmt.Errorf("unexpected argument %s: for a record that expires, use --ttl 60s", parse.Quote(args[2]))

@@ -41,14 +41,15 @@ conditional (see kvctl namespace).
   append KEY TEXT
   check KEY
 
-Each operation can have one of the conditions --if-absent, --if-present and --if-version VERSION,
-and a check must have one. All conditions are evaluated before anything is written. If one is not
-met, nothing is written, and the exit code is 5.
+Each operation can have one of the conditions --if-absent, --if-present, --if-version VERSION and
+--if-equals VALUE, or the bounds --if-at-least NUMBER and --if-at-most NUMBER. A check must have a
+condition. All conditions are evaluated before anything is written. If one is not met, nothing is
+written, and the exit code is 5.
 
 Words are quoted as in a shell, and # begins a comment. A transaction can have up to 100 keys. Each
 key may appear only once, except that a check of a key may precede its write.`,
 		Example: `  kvctl transaction order.txt -n shop --trace
-  printf 'incr account/zoe -30\nincr account/bob 30\n' | kvctl transaction -n bank`,
+  printf 'incr account/zoe -30 --if-at-least 30\nincr account/bob 30\n' | kvctl transaction -n bank`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			lines, err := readOperations(term, append(args, "-")[0])
 			if err != nil {
@@ -204,7 +205,7 @@ func parseOperation(line []byte) (l operationLine, _ error) {
 	}
 	switch {
 	case l.Check && l.If == nil:
-		return l, errors.New("a check needs --if-absent, --if-present or --if-version")
+		return l, errors.New("a check needs a condition, such as --if-absent, --if-equals VALUE or --if-at-least NUMBER")
 	case l.Increment:
 		if l.By, err = strconv.ParseInt(append(args, "1")[1], 10, 64); err != nil {
 			return l, fmt.Errorf("NUMBER %q: want a whole number of at most 64 bits", args[1])

@@ -30,7 +30,7 @@ value keeps its own TTL.`,
   kvctl ttl session never`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 {
-				for _, other := range []string{"w", "trace", "if-absent", "if-present", "if-version"} {
+				for _, other := range append([]string{"w", "trace"}, terminal.ConditionFlagNames...) {
 					if cmd.Flags().Changed(other) {
 						return terminal.Usagef("--%s needs a new TTL: give it after KEY", other)
 					}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -33,7 +34,13 @@ type RecordFlags struct {
 type ConditionFlags struct {
 	absent, present bool
 	version         client.Version
+	// These are nil unless their flags are given.
+	equals          *string
+	atLeast, atMost *int64
 }
+
+// ConditionFlagNames are the flags of AddCondition.
+var ConditionFlagNames = []string{"if-absent", "if-present", "if-version", "if-equals", "if-at-least", "if-at-most"}
 
 const QuorumWords = quorum.Words
 
@@ -51,7 +58,20 @@ func (f *RecordFlags) AddCondition(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.Condition.absent, "if-absent", false, "only if the key has no value (needs a namespace of the kind redis or conditional)")
 	cmd.Flags().BoolVar(&f.Condition.present, "if-present", false, "only if the key has a value")
 	cmd.Flags().Var(Parsed(&f.Condition.version, "version", parseCondition), "if-version", "only if the value still has this version")
-	cmd.MarkFlagsMutuallyExclusive("if-absent", "if-present", "if-version")
+	cmd.Flags().Var(Parsed(&f.Condition.equals, "string", func(s string) (*string, error) { return &s, nil }), "if-equals", "only if the value is exactly this string")
+	cmd.Flags().Var(Parsed(&f.Condition.atLeast, "number", parseBound), "if-at-least", "only if the value is at least this number before the write; no value counts as 0")
+	cmd.Flags().Var(Parsed(&f.Condition.atMost, "number", parseBound), "if-at-most", "only if the value is at most this number before the write; no value counts as 0")
+	for _, bound := range []string{"if-at-least", "if-at-most"} { // only the two bounds go together
+		cmd.MarkFlagsMutuallyExclusive("if-absent", "if-present", "if-version", "if-equals", bound)
+	}
+}
+
+func parseBound(s string) (*int64, error) {
+	n, err := strconv.ParseInt(s, 10, 64)
+	if err != nil {
+		return nil, errors.New("want a whole number of at most 64 bits")
+	}
+	return &n, nil
 }
 
 // parseCondition reads the version of a condition. The zero version would count as no condition.
@@ -127,6 +147,14 @@ func (c ConditionFlags) Option() client.CallOption {
 		return client.IfPresent()
 	case !c.version.IsZero():
 		return client.IfVersion(c.version)
+	case c.equals != nil:
+		return client.IfEquals([]byte(*c.equals))
+	case c.atLeast != nil && c.atMost != nil:
+		return client.IfBetween(*c.atLeast, *c.atMost)
+	case c.atLeast != nil:
+		return client.IfAtLeast(*c.atLeast)
+	case c.atMost != nil:
+		return client.IfAtMost(*c.atMost)
 	}
 	return nil
 }
@@ -140,9 +168,14 @@ func (f *RecordFlags) ParseLine(words []string, withTTL bool) (args []string, _ 
 	}
 	const plain = "\x00" // no flag begins with it
 	words = slices.Clone(words)
-	for i, w := range words {
-		if !strings.HasPrefix(w, "--") && (strings.HasPrefix(w, "-") || strings.HasPrefix(w, plain)) && (i == 0 || words[i-1] != "--ttl") {
-			words[i] = plain + w
+	for i := 0; i < len(words); i++ {
+		switch name, isFlag := strings.CutPrefix(words[i], "--"); {
+		case isFlag:
+			if flag := cmd.Flags().Lookup(name); flag != nil && flag.NoOptDefVal == "" {
+				i++ // the next word is the value of the flag, and stays as it is
+			}
+		case strings.HasPrefix(words[i], "-"), strings.HasPrefix(words[i], plain):
+			words[i] = plain + words[i]
 		}
 	}
 	if err := cmp.Or(cmd.ParseFlags(words), cmd.ValidateFlagGroups()); err != nil {
