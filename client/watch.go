@@ -40,11 +40,13 @@ const (
 	Listed
 	// Watermark: every acknowledged write up to Time has been delivered, or a later one of its key.
 	Watermark
+	// Expired: the value with Version has expired, at ExpiresAt. The change has no Value. Only a watch with Expiries delivers it.
+	Expired
 )
 
 // String returns the name of a kind, in lower case.
 func (k ChangeKind) String() string {
-	if names := [...]string{"stored", "deleted", "listing", "listed", "watermark"}; k >= Stored && k <= Watermark {
+	if names := [...]string{"stored", "deleted", "listing", "listed", "watermark", "expired"}; k >= Stored && k <= Expired {
 		return names[k-Stored]
 	}
 	return fmt.Sprintf("kind(%d)", uint8(k))
@@ -59,7 +61,7 @@ type Change struct {
 	// WithoutValue says that the value was left out: by Range.KeysOnly, or because the feed of the namespace keeps no values.
 	WithoutValue bool
 	Version      Version
-	// ExpiresAt is zero if the value does not expire. An expiry is not delivered as a change.
+	// ExpiresAt is zero if the value does not expire. An expiry is delivered as a change only with Expiries.
 	ExpiresAt time.Time
 	// Time is when the change was made, or how far a watermark reaches, to the millisecond. Timestamp is the same by the clock
 	// of Version.Timestamp. All writes of a transaction have the same.
@@ -105,6 +107,16 @@ func UntilNow() CallOption {
 // within a second, or up to 5 s after it was made while replicas are slow.
 func InOrder() CallOption { return func(c *callConfig) { c.Watch.InOrder = true } }
 
+// Expiries makes a watch also deliver a change of the kind Expired for each value that expires, at least once, and within a second. A watch
+// that continues From a token gets those that have expired meanwhile, even if their keys were written again. A value gets none if it was
+// deleted or overwritten in time, or has got a later expiry.
+//
+// It implies InOrder: an expiry follows the writes before it, and precedes those after it. Whenever the watch begins or changes its node,
+// the replicas search its keys for values that expire.
+func Expiries() CallOption {
+	return func(c *callConfig) { c.Watch.Expiries, c.Watch.InOrder = true, true }
+}
+
 // NoList makes a watch fail with ErrTokenTooOld where the log lacks changes. Otherwise it lists all present records then.
 func NoList() CallOption { return func(c *callConfig) { c.Watch.NoList = true } }
 
@@ -132,7 +144,7 @@ const watchIdleTimeout = 10 * time.Second
 // It continues by itself when nodes fail or keys move. If the log no longer has the changes that it needs, it lists all
 // present records. Changes may come again after a list or a token, so skip a change if you have a greater version of its key.
 //
-// It uses the options Namespace, From, FromTime, FromStart, Until, UntilNow, InOrder, NoList, Share and Interrupted. Range.Limit
+// It uses the options Namespace, From, FromTime, FromStart, Until, UntilNow, InOrder, Expiries, NoList, Share and Interrupted. Range.Limit
 // must be 0. It ends without an error only with Until, once a watermark has reached that time. Errors match ErrFeedOff,
 // ErrTokenTooOld, ErrNamespaceNotFound, ErrInvalidArgument, ErrNotAllowed, ErrClosed or the error of ctx.
 func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter.Seq2[Change, error] {
@@ -142,7 +154,7 @@ func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter
 			err = invalid("from", "a watch cannot begin both with FromTime and with FromStart: leave one of them out")
 		}
 		if err == nil {
-			w := &watch{client: c, keys: keys, namespace: cc.Namespace, Watch: cc.Watch, yield: yield, delivered: map[string]deliveredChange{}}
+			w := &watch{client: c, keys: keys, namespace: cc.Namespace, Watch: cc.Watch, yield: yield, delivered: map[string]deliveredChange{}, expired: map[deliveredExpiry]uint64{}}
 			err = w.run(ctx)
 		}
 		if err != nil && err != errWatchEnded {
@@ -154,8 +166,8 @@ func (c *Client) Watch(ctx context.Context, keys Range, opts ...CallOption) iter
 // errWatchEnded: the caller has left its loop, or the watch has reached its end.
 var errWatchEnded = errors.New("the watch has ended")
 
-// errOrderChanged: the watch continues with another request.
-var errOrderChanged = errors.New("the watch needs its changes in another order")
+// errRequestChanged: the watch continues with another request.
+var errRequestChanged = errors.New("the watch needs other changes, or another order")
 
 // watch is a watch under way, over one stream after the other.
 type watch struct {
@@ -175,6 +187,14 @@ type watch struct {
 	snapshotAt uint64
 	// delivered has the last change of each key that was delivered above the watermark. The next stream sends these again.
 	delivered map[string]deliveredChange
+	// expired is the same for expiries, with their timestamps.
+	expired map[deliveredExpiry]uint64
+}
+
+type deliveredExpiry struct {
+	key       string
+	version   Version
+	expiresAt int64
 }
 
 type deliveredChange struct {
@@ -200,12 +220,12 @@ func (w *watch) run(ctx context.Context) error {
 		switch {
 		case err == errWatchEnded:
 			return err
-		case err == errOrderChanged:
-			continue
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case c.run.Err() != nil:
 			return ErrClosed
+		case err == errRequestChanged:
+			continue
 		case heard:
 			pause = minBackoff
 		}
@@ -232,17 +252,21 @@ func endsWatch(e *kverror.Error) bool {
 	case codes.InvalidArgument, codes.NotFound, codes.PermissionDenied, codes.Unauthenticated:
 		return true
 	}
-	return e.Reason == kverror.ReasonFeedOff || e.Reason == kverror.ReasonTokenTooOld
+	return e.Reason == kverror.ReasonFeedOff || e.Reason == kverror.ReasonTokenTooOld || e.Reason == kverror.ReasonOlderSoftware
 }
 
 func (w *watch) request() *kvv1.WatchRequest {
 	r := &kvv1.WatchRequest{
 		Namespace: w.namespace, Prefix: w.keys.Prefix, Start: w.keys.Start, End: w.keys.End, KeysOnly: w.keys.KeysOnly, Raw: w.Raw, Labels: true, RangeTombstones: w.RangeTombstones,
 		Share: uint32(w.Share), Shares: uint32(w.Shares), InOrder: w.InOrder, NoList: w.NoList, Peek: w.Peek, Epoch: w.client.view.Load().topology.Epoch,
+		Expiries: w.wantsExpiries(), UnorderedExpiries: w.ExpiriesOnce != nil,
 	}
 	switch {
 	case w.listing: // the caller has a part of a list, and waits for its end
 		r.FromStart = true
+		if w.Expiries {
+			r.Token = w.Token
+		}
 	case len(w.Token) > 0:
 		r.Token = w.Token
 	case !w.From.IsZero():
@@ -259,6 +283,11 @@ func (w *watch) request() *kvv1.WatchRequest {
 // stream delivers what one node sends. It always returns an error.
 func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error) {
 	c := w.client
+	if t := c.view.Load().topology; w.Expiries && t.Formed() { // an older node would ignore the option
+		if err := t.NeedVersion(topology.VersionExpiries, "a watch of expiries"); err != nil {
+			return false, err
+		}
+	}
 	ctx, cancel := context.WithCancel(rpc.MeantFor(ctx, c.view.Load().topology.ClusterID))
 	defer cancel()
 	defer context.AfterFunc(c.run, cancel)()
@@ -274,6 +303,9 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 	silent := time.AfterFunc(watchIdleTimeout, cancel)
 	defer silent.Stop()
 	request, whole := w.request(), false
+	if w.ExpiriesOnce != nil && !request.Expiries {
+		go w.cancelForExpiries(ctx, cancel)
+	}
 	stream, err := kvv1.NewFeedServiceClient(conn).Watch(ctx, request)
 	var held []*kvv1.Change
 	for err == nil {
@@ -286,13 +318,15 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 		if heard = true; !w.deliver(resp) {
 			return true, errWatchEnded
 		}
-		if w.InOrder != request.InOrder {
-			return true, errOrderChanged
+		if w.InOrder != request.InOrder || w.wantsExpiries() != request.Expiries {
+			return true, errRequestChanged
 		}
 		whole = resp.GetPeeked() || w.isEnd(resp.GetWatermark())
 		silent.Reset(watchIdleTimeout)
 	}
 	switch {
+	case w.wantsExpiries() != request.Expiries && ctx.Err() != nil:
+		return heard, errRequestChanged
 	case err == io.EOF && whole:
 		return heard, errWatchEnded
 	case err == io.EOF:
@@ -301,6 +335,27 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 		return heard, kverror.Errorf(codes.Unavailable, kverror.ReasonLinkBroken, "%s has sent nothing for %s", address, watchIdleTimeout)
 	}
 	return heard, err
+}
+
+// wantsExpiries reports whether the next request asks for them.
+func (w *watch) wantsExpiries() bool {
+	select {
+	case <-w.ExpiriesOnce:
+		return w.client.view.Load().topology.Version >= topology.VersionExpiries
+	default:
+		return w.Expiries
+	}
+}
+
+// cancelForExpiries ends a stream once expiries are wanted, so that its watermark does not pass any of them.
+func (w *watch) cancelForExpiries(ctx context.Context, cancel func()) {
+	select {
+	case <-ctx.Done():
+	case <-w.ExpiriesOnce:
+		if w.wantsExpiries() {
+			cancel()
+		}
+	}
 }
 
 // isEnd reports whether a watermark, which may be nil, has reached the end of the watch.
@@ -348,7 +403,11 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 		}
 	}
 	for _, pb := range resp.GetChanges() {
-		if !w.deliverChange(changeFromProto(pb)) {
+		c := changeFromProto(pb)
+		if pb.GetByMembers() && w.ExpiriesOnce != nil {
+			c.Value = []byte(clientopt.ByMembers)
+		}
+		if !w.deliverChange(c) {
 			return false
 		}
 	}
@@ -364,6 +423,7 @@ func (w *watch) deliver(resp *kvv1.WatchResponse) bool {
 	}
 	if watermark.GetStalled() == "" || !bytes.Equal(w.Token, watermark.GetToken()) { // in a long stall, there are many to search
 		maps.DeleteFunc(w.delivered, func(_ string, d deliveredChange) bool { return d.timestamp <= watermark.GetTimestamp() })
+		maps.DeleteFunc(w.expired, func(_ deliveredExpiry, timestamp uint64) bool { return timestamp <= watermark.GetTimestamp() })
 	}
 	w.Token = bytes.Clone(watermark.GetToken())
 	// The list or the last stream may have got further than this watermark. A caller that takes its copy for one moment at each
@@ -410,6 +470,9 @@ func (w *watch) deliverChange(c Change) bool {
 
 // markDelivered notes a change, and reports false if an earlier stream has delivered it or a later one of its key.
 func (w *watch) markDelivered(c Change) bool {
+	if c.Kind == Expired {
+		return w.markExpired(c)
+	}
 	last, known := w.delivered[string(c.Key)]
 	switch order := c.Version.Compare(last.version); {
 	case c.Late && order < 0 && !last.deleted && last.expiresAt.IsZero():
@@ -431,6 +494,18 @@ func (w *watch) markDelivered(c Change) bool {
 	return true
 }
 
+func (w *watch) markExpired(c Change) bool {
+	id := deliveredExpiry{string(c.Key), c.Version, c.ExpiresAt.UnixMilli()}
+	if _, known := w.expired[id]; known {
+		return false
+	}
+	if len(w.expired) >= cmp.Or(w.MaxDelivered, defaultMaxDelivered) {
+		clear(w.expired)
+	}
+	w.expired[id] = c.Timestamp
+	return true
+}
+
 func changeFromProto(pb *kvv1.Change) Change {
 	c := Change{
 		Kind: Stored, Key: pb.GetKey(), Value: pb.GetValue(), WithoutValue: pb.GetWithoutValue(), Version: versionFromProto(pb.GetVersion()),
@@ -439,6 +514,8 @@ func changeFromProto(pb *kvv1.Change) Change {
 	}
 	if pb.GetDeleted() {
 		c.Kind = Deleted
+	} else if pb.GetExpired() {
+		c.Kind = Expired
 	}
 	return c
 }

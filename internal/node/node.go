@@ -371,7 +371,7 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	n.feed = feed.New(feed.Config{
 		Fence: n.fence, Clock: n.clock, Peers: n.peers, Scan: n.coordinator.ScanForFeed,
 		Current: n.coordinator.Current, Preempt: n.coordinator.Preempt, Refresh: n.refreshFrom, Refuse: n.refuseClients, Metrics: n.registry,
-		SharedReaderBytes: 2 * cfg.bufferBytes(),
+		FlushHeads: n.coordinator.FlushHeads, SharedReaderBytes: 2 * cfg.bufferBytes(),
 	})
 	n.replayer = handoff.New(handoff.Config{Self: n.id.Incarnation, Fence: n.fence, Hints: n.hints, Peers: n.peers, Settle: n.coordinator.Settle, Logger: cfg.Logger})
 	n.repairer = antientropy.New(antientropy.Config{

@@ -44,6 +44,9 @@ type Watch struct {
 	From, Until                           time.Time
 	FromStart, InOrder, NoList, Raw, Peek bool
 	Streams, UntilNow, RangeTombstones    bool
+	Expiries                              bool
+	// ExpiriesOnce is Expiries without InOrder, once it is closed.
+	ExpiriesOnce <-chan struct{}
 	// OrdersSnapshots sets InOrder at the end of each list, to whether that was a snapshot.
 	OrdersSnapshots             bool
 	Share, Shares, MaxDelivered int
@@ -52,6 +55,15 @@ type Watch struct {
 
 // Raw makes gets, scans, watches and transactions treat the collections of Redis as they are stored, with their pages.
 func Raw() func(*Call) { return func(c *Call) { c.Raw, c.Watch.Raw = true, true } }
+
+// ExpiriesOnce makes a watch deliver expiries from about a second before a channel is closed. Its other changes stay as prompt as they
+// are, unless they follow an expiry of their key. The Value of an expiry is ByMembers if a hash has ended with its last field.
+func ExpiriesOnce(wanted <-chan struct{}) func(*Call) {
+	return func(c *Call) { c.Watch.ExpiriesOnce = wanted }
+}
+
+// ByMembers is a Value: see ExpiriesOnce.
+const ByMembers = "by members"
 
 // PagesOfSnapshot makes the pages of ScanPage one snapshot, as those of Scan are. All calls get the same variable, in which the first one
 // stores the timestamp.

@@ -21,7 +21,7 @@ func copyRows(c *Change, version record.Version, rows Rows) Outcome {
 	}
 	for i, s := range states {
 		if before := changelog.WriteOf(s.rec); s.copy(&c.Parts[i]) {
-			s.wrote(before, version.Time)
+			s.wrote(before, version.Time, 0)
 		}
 	}
 	return Outcome{Verdict: Applied, Version: version, Number: int64(len(c.Parts))}
@@ -63,5 +63,5 @@ func (s *State) Replace(value []byte, version record.Version, at hlc.Timestamp) 
 	before := changelog.WriteOf(s.rec)
 	s.lock = nil
 	s.set(&part)
-	s.wrote(before, at)
+	s.wrote(before, at, 0)
 }

@@ -116,7 +116,7 @@ func (s *State) change(c *Change, version record.Version) (o Outcome) {
 	if o.Version = version; c.Verb == SetExpiry {
 		o.Version = s.rec.Written()
 	}
-	s.wrote(before, version.Time)
+	s.wrote(before, version.Time, 0)
 	return o
 }
 
@@ -138,23 +138,28 @@ func (s *State) idempotent(c *Change, version record.Version) (o Outcome) {
 	default:
 		o, changed = Outcome{Verdict: Applied, Version: c.Version}, s.restore(c, s.at)
 	}
+	var averted int64
 	if c.Step == Resolve {
 		version = c.Version
+		// A value that had expired before it was locked has become a tombstone.
+		if s.found.LogsAverted && before.ExpiresAt <= version.Time.Millis() && !mutant.On("expiry-not-averted") {
+			averted = before.ExpiresAt
+		}
 	}
 	if o.Verdict == Blocked {
 		o.LockedKey = c.Key
 	}
 	if s.changed = s.changed || changed; changed && o.Verdict == Applied {
-		s.wrote(before, version.Time)
+		s.wrote(before, version.Time, averted)
 	}
 	return o
 }
 
-// wrote notes that a change was applied at a time.
-func (s *State) wrote(before changelog.Write, at hlc.Timestamp) {
+// wrote notes that a change was applied at a time. averted is as in changelog.Write.
+func (s *State) wrote(before changelog.Write, at hlc.Timestamp, averted int64) {
 	if s.changed = true; s.found.Logged && !before.ShownBy(s.rec) {
 		w := changelog.WriteOf(s.rec)
-		w.At = at
+		w.At, w.Averted = at, averted
 		s.writes = append(s.writes, w)
 	}
 }

@@ -95,8 +95,9 @@ type Found struct {
 	Base hlc.Timestamp
 	// Clock is the latest clock of the nodes.
 	Clock hlc.Timestamp
-	// Logged says that the namespace has a log of changes, for which State.Note is made.
-	Logged bool
+	// Logged says that the namespace has a log of changes, for which State.Note is made. LogsAverted says that all nodes can read
+	// changelog.Write.Averted.
+	Logged, LogsAverted bool
 	// Note is the encoded note of the round that proposed Record. It is needed if Logged is set and Decided is not.
 	Note []byte
 	// Resolved, unless it is nil, reports whether a transaction is known to lock no key, so that Propose may drop its commit record.

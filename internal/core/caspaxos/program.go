@@ -90,7 +90,7 @@ func (tx *Tx) run(c *Change, replyBytes int) (o Outcome, wrote bool) {
 	for original, row := range tx.copies {
 		before := changelog.WriteOf(original.rec)
 		original.rec, original.live = row.rec, row.live
-		original.wrote(before, tx.version.Time)
+		original.wrote(before, tx.version.Time, 0)
 	}
 	o.Version = tx.version
 	return o, len(tx.copies) > 0 || c.Verb == Commit

@@ -117,6 +117,9 @@ func (s *State) CarriedBytes() int {
 // Current returns the key as the changes so far have left it.
 func (s *State) Current() record.Record { return s.rec }
 
+// FoundExpiry returns the expiry that the key had before all changes, or 0.
+func (s *State) FoundExpiry() int64 { return s.found.Record.ExpiresAt }
+
 // Restamp gives the last write of the key another version. That is for a state which no round will store.
 func (s *State) Restamp(version record.Version) { s.rec.Ledger.Written = version }
 

@@ -142,7 +142,7 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 			if e.Current != nil && w.ShownBy(*e.Current) {
 				effect.verdict = proven
 			}
-			if i < count || w.At < Before(r.Time, MaxRound) {
+			if i < count || w.At < Before(r.Time, MaxRound) || w.Averted != 0 {
 				effects = append(effects, effect)
 			}
 		}

@@ -22,6 +22,9 @@ type Write struct {
 	Value     []byte
 	// Found says that an earlier round made the write, of which it is not known that a majority has accepted it.
 	Found bool
+	// Averted, unless it is 0, is the expiry of the value that the write has replaced. It is no later than At, and yet the value has not
+	// expired, because the write's transaction had locked it in time.
+	Averted int64
 }
 
 // WriteOf returns the write that a record shows.
@@ -140,11 +143,14 @@ func (r *Row) Writes() (writes []Write, after []Dot) {
 
 // A note is encoded as uvarints, but for its first byte:
 //
-//	flags(1) count after...   then for each write: at time incarnation kind*2+found expiry length value
+//	flags(1) count after...   then for each write: at time incarnation averts*32+kind*2+found expiry [averted] length value
 //
 // With noteDots, the first half of after has the times of the dots, and the second their incarnations. Older readers take those
 // for times, too, at which nothing was written.
 const noteInRecord, noteDeltas, noteDots = 1, 2, 4
+
+// writeAverts is set beside the kind of a write that has Averted.
+const writeAverts = 32
 
 // Encode returns the encoding of a note.
 func (n Note) Encode() []byte {
@@ -156,8 +162,12 @@ func (n Note) Encode() []byte {
 		b = binary.AppendUvarint(b, d.Incarnation)
 	}
 	for _, w := range n.Writes {
-		for _, v := range [...]uint64{uint64(w.At), uint64(w.Version.Time), w.Version.Incarnation, uint64(w.Kind)<<1 | uint64(flag(w.Found, 1)), uint64(w.ExpiresAt)} {
+		kind := uint64(w.Kind)<<1 | uint64(flag(w.Found, 1)|flag(w.Averted != 0, writeAverts))
+		for _, v := range [...]uint64{uint64(w.At), uint64(w.Version.Time), w.Version.Incarnation, kind, uint64(w.ExpiresAt)} {
 			b = binary.AppendUvarint(b, v)
+		}
+		if w.Averted != 0 {
+			b = binary.AppendUvarint(b, uint64(w.Averted))
 		}
 		b = varint.AppendBytes(b, w.Value)
 	}
@@ -184,7 +194,11 @@ func decodeNote(b []byte) (n Note, _ error) {
 	for len(in.Rest) > 0 {
 		w := Write{At: hlc.Timestamp(in.Number()), Version: record.Version{Time: hlc.Timestamp(in.Number()), Incarnation: in.Number()}}
 		kind := in.Number()
-		w.Kind, w.Found, w.ExpiresAt, w.Value = record.Kind(kind>>1), kind&1 != 0, int64(in.Number()), in.Bytes()
+		w.Kind, w.Found, w.ExpiresAt = record.Kind(kind&^writeAverts>>1), kind&1 != 0, int64(in.Number())
+		if kind&writeAverts != 0 {
+			w.Averted = int64(in.Number())
+		}
+		w.Value = in.Bytes()
 		n.Writes = append(n.Writes, w)
 	}
 	if n.inRecord, n.deltas = b[0]&noteInRecord != 0, b[0]&noteDeltas != 0; in.Bad || len(n.After) < 2 || n.inRecord && len(n.Writes) == 0 {

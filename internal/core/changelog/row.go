@@ -57,7 +57,26 @@ type Row struct {
 	LocksPartition bool
 	// Note is the encoded Note of a Paxos round, or nil.
 	Note []byte
+	// Trace says that the row is no write: see NewTrace. Doubtful and ByMembers are set only with it.
+	Trace bool
+	// Doubtful says that a trace does not count as a vote of the log that has it.
+	Doubtful bool
+	// ByMembers says that the value ends with its last member, and not by an expiry of its key.
+	ByMembers bool
 }
+
+// NewTrace returns the row that says that a replica had a value until its expiry. It stands at that time, and has no payload.
+// REQUIRES: rec is a value that expires.
+func NewTrace(vnode uint32, key []byte, rec record.Record) Row {
+	return Row{
+		Vnode: vnode, Key: key, Time: hlc.At(rec.ExpiresAt), Trace: true, WithoutValue: true,
+		Record:   record.Record{Kind: record.Value, Version: rec.Written(), ExpiresAt: rec.ExpiresAt},
+		Doubtful: rec.Locked(), // its transaction may have committed long ago
+	}
+}
+
+// IsTrace reports whether the content of a row is that of a trace.
+func IsTrace(content []byte) bool { return len(content) > 1 && content[1]&flagTrace != 0 }
 
 // NewRow returns the row of a record that has come in time.
 func NewRow(vnode uint32, key []byte, rec record.Record, note []byte) Row {
@@ -87,6 +106,9 @@ func (r *Row) Holders() int { return bits.OnesCount16(r.Slots) }
 // ID distinguishes the rows of one key and time.
 func (r *Row) ID() uint64 {
 	v := r.Record.Version
+	if r.Trace {
+		v.Incarnation = ^v.Incarnation
+	}
 	return v.Incarnation ^ bits.RotateLeft64(uint64(v.Time), 13) ^ bits.RotateLeft64(uint64(r.Record.ExpiresAt), 29) ^ bits.RotateLeft64(uint64(v.Changed), 47)
 }
 
@@ -128,6 +150,9 @@ const (
 	flagRestored       = 2
 	flagWithoutValue   = 4
 	flagLocksPartition = 8
+	flagTrace          = 16
+	flagDoubtful       = 32
+	flagByMembers      = 64
 )
 
 // ErrCorrupt marks bytes that are no row.
@@ -136,6 +161,7 @@ var ErrCorrupt = errors.New("corrupt row of a log")
 // AppendContent appends the encoded content of a row to dst.
 func (r *Row) AppendContent(dst []byte) []byte {
 	flags := flag(r.Late, flagLate) | flag(r.Restored, flagRestored) | flag(r.WithoutValue, flagWithoutValue) | flag(r.LocksPartition, flagLocksPartition)
+	flags |= flag(r.Trace, flagTrace) | flag(r.Doubtful, flagDoubtful) | flag(r.ByMembers, flagByMembers)
 	dst = append(binary.BigEndian.AppendUint16(append(dst, format, flags), r.Slots), r.Need)
 	return record.Append(varint.AppendBytes(binary.AppendUvarint(dst, uint64(r.Lock)), r.Note), r.Record)
 }
@@ -149,6 +175,7 @@ func Decode(vnode uint32, at hlc.Timestamp, key, content []byte) (*Row, error) {
 	r := &Row{
 		Vnode: vnode, Time: at, Key: key, Slots: binary.BigEndian.Uint16(content[2:]), Need: content[4],
 		Late: flags&flagLate != 0, Restored: flags&flagRestored != 0, WithoutValue: flags&flagWithoutValue != 0, LocksPartition: flags&flagLocksPartition != 0,
+		Trace: flags&flagTrace != 0, Doubtful: flags&flagDoubtful != 0, ByMembers: flags&flagByMembers != 0,
 		Lock: hlc.Timestamp(in.Number()), Note: in.Bytes(),
 	}
 	var err error

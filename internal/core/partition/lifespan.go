@@ -64,6 +64,9 @@ func LifespanOf(value []byte) Lifespan {
 // REQUIRES: Limited.
 func (l Lifespan) ExpiresAt() int64 { return min(l.EndsAt, cmp.Or(l.KeyExpiresAt, l.EndsAt)) }
 
+// EndsByMembers reports whether the value expires with its last member, before its key would.
+func (l Lifespan) EndsByMembers() bool { return l.Limited && l.ExpiresAt() != l.KeyExpiresAt }
+
 // into returns a copy of a value that has this lifespan instead of its own.
 func (l Lifespan) into(value []byte) []byte {
 	at := len(value) - len(CompoundOf(value).Body)

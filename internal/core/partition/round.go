@@ -254,7 +254,7 @@ func (r *Round) read(key []byte, from Source) (rec record.Record, forgotten hlc.
 }
 
 func (r *Round) load(from Source, key []byte) *roundRow {
-	row := &roundRow{cached: r.Cache.Has(key), found: caspaxos.Found{Logged: r.Found.Logged, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom, Opaque: IsCompound, Lifespans: Lifespans{}, Page: IsPage(key)}}
+	row := &roundRow{cached: r.Cache.Has(key), found: caspaxos.Found{Logged: r.Found.Logged, LogsAverted: r.Found.LogsAverted, Resolved: r.Found.Resolved, NoRoom: r.Found.NoRoom, Opaque: IsCompound, Lifespans: Lifespans{}, Page: IsPage(key)}}
 	f := &row.found
 	if f.Record, f.Forgotten, row.carried = r.read(key, from); f.Record.Ledger != nil {
 		f.Forgotten = f.Record.Ledger.Forgotten

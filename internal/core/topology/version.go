@@ -26,6 +26,8 @@ const (
 	VersionShards = VersionConversions
 	// VersionConditions: proposers know the conditions on values and on ranges, and replicas scan several vnodes in reverse.
 	VersionConditions = VersionConversions
+	// VersionExpiries: logs may have traces of expired values, and notes the expiries that transactions have averted.
+	VersionExpiries = VersionConversions
 	// MaxVersion is the highest one that this software supports.
 	MaxVersion = VersionConversions
 )

@@ -39,6 +39,9 @@ type batch struct {
 	// firstExpiry is the earliest one of the live rows that were read, or 0.
 	firstExpiry int64
 	sizeBytes   int
+	// wroteExpired is set if a row has expired before the version of a program that has found it live, and has written it. The feed would
+	// show the expiry.
+	wroteExpired bool
 	// isClosed is set after a clearing, which has to be the last effect of a part.
 	isClosed bool
 }
@@ -65,7 +68,7 @@ func (t *Transaction) runBatch(programs []*Program, endings []Ending) ([]Ending,
 		switch err = cmp.Or(err, t.reader.Err); {
 		case err != nil:
 			return nil, err
-		case t.reader.Stale || hasExpired:
+		case t.reader.Stale || hasExpired || b.wroteExpired:
 		case !t.hasOldLocks():
 			return tentative, nil
 		case renewals == maxRenewals:
@@ -147,6 +150,9 @@ func (b *batch) addWrites(used []usedRow, version record.Version) {
 			continue
 		}
 		row.Restamp(version)
+		if expiry := row.FoundExpiry(); expiry > b.nowMillis && expiry <= version.Time.Millis() {
+			b.wroteExpired = true
+		}
 		w := partition.Write{Key: row.key, ExpiresAt: rec.ExpiresAt}
 		if rec.Kind == record.Value {
 			w.Value = append([]byte{}, rec.Payload...)

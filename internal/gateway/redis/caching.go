@@ -120,7 +120,6 @@ func (c *call) follow(t *tracker) (source, engine.Error) {
 	if refused == "" {
 		t.sources[from.namespace] = from
 		c.listener.sources[from]++
-		from.feed.AwaitExpiries(from.feed.ctx)
 	}
 	return from, refused
 }

@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -29,12 +28,8 @@ const (
 	byEvent = "__keyevent@"
 )
 
-const (
-	// maxExpiryBytes bounds the keys that a node remembers until they expire. Its feeds have equal shares.
-	maxExpiryBytes = 64 << 20
-	// feedStartTimeout is how long a subscription waits for its feed to begin.
-	feedStartTimeout = 5 * time.Second
-)
+// feedStartTimeout is how long a subscription waits for its feed to begin.
+const feedStartTimeout = 5 * time.Second
 
 // anyDatabase is the label of a pattern for the events of all databases of the home.
 const anyDatabase = "*"
@@ -93,10 +88,7 @@ func (c *call) sourceOf(name []byte, pattern bool) (source, engine.Error) {
 		c.slotMaps.Map(c.ctx, ns.Name) // the feed only filters events for a namespace that has a map
 		label = clusterLabel + label
 	}
-	f := c.acquireFeed(ns)
-	if expired {
-		f.EnableExpired()
-	}
+	f := c.acquireFeed(ns, expired)
 	select {
 	case <-f.Begun():
 		return source{ns.Lineage(), ns.Name, home, label, f}, ""
@@ -125,9 +117,8 @@ func (c *call) noFeedIn(namespace string) string {
 // feeds are those that this node follows, by the identifiers of their namespaces. Events do not travel between hubs: each node
 // follows a feed itself, while it has subscribers for it.
 type feeds struct {
-	mu      sync.Mutex
-	of      map[uint32]*feed
-	running atomic.Int64
+	mu sync.Mutex
+	of map[uint32]*feed
 }
 
 type feed struct {
@@ -142,13 +133,16 @@ type feed struct {
 	users int // guarded by the lock of all
 }
 
-// acquireFeed returns the feed of a namespace, which must be released.
-func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
+// acquireFeed returns the feed of a namespace, which must be released. expired says that it has to have that event.
+func (s *Server) acquireFeed(ns *topology.Namespace, expired bool) *feed {
 	all := &s.feeds
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if f := all.of[ns.ID]; f != nil && f.ended(ns) == nil {
 		f.users++
+		if expired {
+			f.EnableExpired()
+		}
 		return f
 	}
 	f := &feed{all: all, id: ns.ID, lineage: ns.Lineage(), namespace: ns.Name, users: 1}
@@ -159,8 +153,7 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 	}
 	all.of[ns.ID] = f
 	f.Notifier = keyspace.New(keyspace.Config{
-		Cluster: s.cfg.Client(), Namespace: ns.Name, Collections: ns.HasHeads(), Logger: s.cfg.Logger,
-		RoomBytes: func() int { return maxExpiryBytes / int(all.running.Load()) },
+		Cluster: s.cfg.Client(), Namespace: ns.Name, Collections: ns.HasHeads(),
 		Emit: func(event string, stored []byte) {
 			if n, key, ok := database.Number(0).Within(ns).Split(stored); ok {
 				s.tracked.Changed(ns.ID, stored, key)
@@ -171,9 +164,10 @@ func (s *Server) acquireFeed(ns *topology.Namespace) *feed {
 		},
 		Missed: func() { s.tracked.AnyChanged(ns.ID) },
 	})
-	all.running.Add(1)
+	if expired {
+		f.EnableExpired()
+	}
 	s.conns.Go(func() {
-		defer all.running.Add(-1)
 		f.end(refusal("the feed of namespace %s has ended, so events may be missing: %v", f.namespace, f.Run(f.ctx)))
 	})
 	return f

@@ -111,6 +111,7 @@ func (o *paxosRound) decide(own registerRound, chained bool) error {
 		return err
 	}
 	o.found.Logged = o.prepare.namespace.Feed.On()
+	o.found.LogsAverted = o.prepare.topology.Version >= topology.VersionExpiries
 	if ns := o.prepare.namespace; !ns.Writable() && !mutant.On("copy-swept") {
 		o.found.NoRoom = caspaxos.NotWritable
 	} else if o.c.isFull(ns) {
@@ -183,6 +184,9 @@ func (o *paxosRound) checkExpiry(rec record.Record) error {
 	between := func(expiry int64) bool { return expiry != 0 && ballot < expiry != (clock < expiry) }
 	if lock := rec.Lock(); (between(rec.ExpiresAt) || lock != nil && between(lock.ExpiresAt)) && !mutant.On("expiry-by-one-clock") {
 		return tooLow(o.found.Clock) // a reader may have been told that the value has expired
+	}
+	if first := o.versions[0].Time.Millis(); o.prepare.namespace.Feed.On() && first < rec.ExpiresAt && rec.ExpiresAt <= ballot {
+		return tooLow(o.ballot().Time) // a write would find the value expired, and yet precede the expiry in the feed
 	}
 	return nil
 }

@@ -28,6 +28,10 @@ type change struct {
 	moved, repeated bool
 	// batch is the number of the shared batch that has it as an unordered change, or 0. It is set under the shared reader's lock.
 	batch uint64
+	// averted, unless it is 0, says that this is no write. It cancels the expiry of its key at that time, right before it (rule 25).
+	averted int64
+	// expiresAt is ExpiresAtMs by the time of the cluster.
+	expiresAt int64
 }
 
 func (c *change) sizeBytes() int { return 256 + len(c.Key) + len(c.Value) }
@@ -65,7 +69,7 @@ func newEmitter(clock *replica.Clock) emitter {
 }
 
 func (t *emitter) newChange(e changelog.Effect) *change {
-	return &change{vnode: e.Row.Vnode, at: e.At, version: e.Version, row: e.Row.Time, Change: &kvv1.Change{
+	return &change{vnode: e.Row.Vnode, at: e.At, version: e.Version, row: e.Row.Time, expiresAt: e.ExpiresAt, Change: &kvv1.Change{
 		Key: e.Row.Key, Deleted: e.Kind == record.Tombstone, Value: e.Value, WithoutValue: e.Row.WithoutValue && e.Kind == record.Value,
 		Version:     &kvv1.Version{Timestamp: uint64(e.Version.Time), Incarnation: e.Version.Incarnation, ChangedMs: uint64(e.Version.Changed)},
 		ExpiresAtMs: uint64(t.clock.ForClients(e.ExpiresAt)), Timestamp: uint64(e.At), TimeMs: uint64(t.clock.ForClients(e.At.Millis())),
@@ -86,6 +90,11 @@ func (t *emitter) emit(e changelog.Effect, b *batch) *change {
 		t.latest[id.Key], b.unordered = c, append(b.unordered, c)
 	}
 	return c
+}
+
+// avert adds the change that precedes a write with changelog.Write.Averted to the ordered stream.
+func (t *emitter) avert(e changelog.Effect) {
+	t.due = append(t.due, &change{Change: &kvv1.Change{Key: e.Row.Key}, vnode: e.Row.Vnode, at: hlc.At(e.Averted) - 1, row: e.Row.Time, version: e.Version, averted: e.Averted})
 }
 
 // emitLate emits the current record of a key in both streams, although a watermark has passed its time.

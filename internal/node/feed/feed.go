@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -24,10 +25,11 @@ type Config struct {
 	Fence *replica.Fence
 	Clock *replica.Clock
 	Peers replica.Peers
-	// Current, Preempt and Scan are those of the coordinator.
-	Current func(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error)
-	Preempt func(ctx context.Context, ns *topology.Namespace, key []byte) error
-	Scan    func(context.Context, *kvv1.ScanRequest) (*kvv1.ScanResponse, error)
+	// Current, Preempt, Scan and FlushHeads are those of the coordinator.
+	Current    func(ctx context.Context, ns *topology.Namespace, key []byte, fallback kvv1.Fallback) (record.Record, error)
+	Preempt    func(ctx context.Context, ns *topology.Namespace, key []byte) error
+	Scan       func(context.Context, *kvv1.ScanRequest) (*kvv1.ScanResponse, error)
+	FlushHeads func(ctx context.Context, ns *topology.Namespace, vnode uint32) error
 	// Refresh fetches a topology of at least this epoch from a peer, or from any node if peer is 0.
 	Refresh func(ctx context.Context, epoch, peer uint64) error
 	// Refuse returns why the node must not serve now, or nil.
@@ -36,6 +38,9 @@ type Config struct {
 	// SharedReaderBytes bounds, for each namespace that is watched, the rows that are not closed yet, and the changes that are kept for its
 	// watches. Default 32 MiB.
 	SharedReaderBytes int
+	// ExpiryBytes bounds the coming expiries that all watches remember. Each watch has an equal share, and as much again during a search.
+	// Default 64 MiB.
+	ExpiryBytes int
 }
 
 // Service implements kvv1.FeedServiceServer. It is safe for concurrent use.
@@ -45,11 +50,17 @@ type Service struct {
 	metrics metrics
 	// catchUpSlots is a semaphore with one slot for each catch-up reader.
 	catchUpSlots chan struct{}
-	running      sync.WaitGroup // shared readers and tickets
-	mu           struct {
+	// searchSlots is one for the replicas that are searched for expiries.
+	searchSlots chan struct{}
+	// expiryWatches counts the watches that deliver expiries.
+	expiryWatches atomic.Int64
+	running       sync.WaitGroup // shared readers, tickets and searches
+	mu            struct {
 		sync.Mutex
 		shared  map[sharedKey]*sharedReader
 		watches map[*watch]struct{}
+		// traced counts the watches of each log that deliver expiries.
+		traced map[origin]int
 	}
 }
 
@@ -61,8 +72,9 @@ var maxCatchUpReaders = metamorphic.Limit("feed.maxCatchUpReaders", 16, 2)
 // New returns a service. Close must be called.
 func New(cfg Config) *Service {
 	cfg.SharedReaderBytes = metamorphic.Limit("feed.SharedReaderBytes", cmp.Or(cfg.SharedReaderBytes, 32<<20), 64<<10)
-	s := &Service{cfg: cfg, catchUpSlots: make(chan struct{}, maxCatchUpReaders)}
-	s.mu.shared, s.mu.watches = map[sharedKey]*sharedReader{}, map[*watch]struct{}{}
+	cfg.ExpiryBytes = metamorphic.Limit("feed.ExpiryBytes", cmp.Or(cfg.ExpiryBytes, 64<<20), 8<<10)
+	s := &Service{cfg: cfg, catchUpSlots: make(chan struct{}, maxCatchUpReaders), searchSlots: make(chan struct{}, maxSearchedVnodes)}
+	s.mu.shared, s.mu.watches, s.mu.traced = map[sharedKey]*sharedReader{}, map[*watch]struct{}{}, map[origin]int{}
 	s.register(cfg.Metrics)
 	return s
 }

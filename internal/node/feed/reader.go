@@ -156,13 +156,12 @@ func (r *reader) next(ctx context.Context, deadline time.Time) (b batch, _ error
 
 // applyTopology restarts the reading of all logs if a new topology has other sources.
 func (r *reader) applyTopology() error {
-	t := r.cfg.Fence.Topology()
-	if r.sources != nil && t == r.topology {
+	if r.sources != nil && r.cfg.Fence.Topology() == r.topology {
 		return nil
 	}
-	ns := t.NamespaceByID(uint32(r.origin.namespace))
-	if ns == nil || originOf(t, ns) != r.origin {
-		return errReplaced
+	t, ns, err := r.logOf(r.origin)
+	if err != nil {
+		return err
 	}
 	if r.sources != nil && r.unchangedIn(t, ns) {
 		r.topology, r.namespace = t, ns
@@ -193,7 +192,7 @@ func (r *reader) pollSources() {
 		r.followAgainAt = time.Now().Add(closedOnlyFor)
 		r.restart(r.topology, r.namespace)
 	}
-	now, closing := time.Now(), r.wantedClosed()
+	now, closing, traced := time.Now(), r.wantedClosed(), r.isTraced(r.origin)
 	if r.follow && !r.following() && r.read < changelog.Before(r.assuredClosed(r.namespace), closedOnlyFor/2) {
 		r.followAgainAt = now.Add(closeInterval) // not before it has caught up
 	}
@@ -204,7 +203,7 @@ func (r *reader) pollSources() {
 		s.next = time.Time{}
 		op := &replicav1.Changes{
 			Namespace: r.namespace.ID, Vnodes: s.vnodes, OtherVnodes: s.moving, Start: r.keys.start, End: r.keys.end, KeysOnly: r.keysOnly,
-			After: uint64(max(s.through, r.read)), Close: uint64(closing), LimitBytes: pageBytes, SkippedSites: r.keys.skippedSites,
+			After: uint64(max(s.through, r.read)), Close: uint64(closing), LimitBytes: pageBytes, SkippedSites: r.keys.skippedSites, KeepTraces: traced,
 		}
 		if r.unordered {
 			op.LimitBytes = aheadBytes
@@ -291,11 +290,11 @@ func (r *reader) handleReply(ctx context.Context, a reply) {
 }
 
 // refreshTopology fetches the topology if a node has failed because it has a newer one.
-func (r *reader) refreshTopology(ctx context.Context, err error, node uint64) {
-	if epoch := kverror.NewerEpoch(err); epoch > r.cfg.Fence.Topology().Epoch {
+func (s *Service) refreshTopology(ctx context.Context, err error, node uint64) {
+	if epoch := kverror.NewerEpoch(err); epoch > s.cfg.Fence.Topology().Epoch {
 		ctx, cancel := context.WithTimeout(ctx, closeInterval)
 		defer cancel()
-		_ = r.cfg.Refresh(ctx, epoch, node) // the next call fails again
+		_ = s.cfg.Refresh(ctx, epoch, node) // the next call fails again
 	}
 }
 

@@ -83,7 +83,7 @@ func (w *watch) rewindList(ctx context.Context, ns *topology.Namespace, listedAt
 		case c.WithoutValue && !w.req.GetKeysOnly():
 			return w.errCannotRewind("key %s has changed since, and the feed keeps no values", parse.Quote(key))
 		default:
-			w.add(c)
+			w.deliver(c)
 		}
 	}
 	return nil
@@ -137,6 +137,9 @@ func (w *watch) replay(ctx context.Context, ns *topology.Namespace, after, until
 			return err
 		}
 		for _, c := range b.ordered {
+			if c.averted != 0 {
+				continue
+			}
 			if err := visit(c); err != nil {
 				return err
 			}

@@ -42,9 +42,16 @@ type sender struct {
 	last        hlc.Timestamp
 }
 
+// add adds a change of the ordered stream.
 func (w *watch) add(c *change) {
+	w.track(c)
+	w.deliver(c)
+}
+
+// deliver adds a change to the next response, if the consumer wants it.
+func (w *watch) deliver(c *change) {
 	switch pb := c.Change; {
-	case c.at > w.until, w.cleared != nil, w.heads && partition.IsAnyLock(c.Key), w.labels && partition.IsPage(pb.Key):
+	case c.at > w.until, c.averted != 0, w.cleared != nil, w.heads && partition.IsAnyLock(c.Key), w.labels && partition.IsPage(pb.Key):
 	case w.isClearing(c):
 		w.addClearing(c)
 	case w.req.GetKeysOnly() && !pb.Deleted && !pb.WithoutValue:
@@ -78,12 +85,13 @@ func (w *watch) flushWith(resp *kvv1.WatchResponse, stalled string) error {
 	if w.spans.open() { // a watermark would end the transaction
 		return w.flushOpen(stalled)
 	}
+	t.position = w.expireFor(t.position)
 	if w.due || w.last == 0 || time.Since(w.sent) > heartbeat {
 		t.watermark, t.allRead = min(t.watermark, w.until), min(t.allRead, w.until)
 		resp.Watermark = w.watermarkAt(t, why)
 	}
 	if len(w.changes) == 0 && resp.Watermark == nil {
-		return nil
+		return w.expiryErr
 	}
 	if err := w.send(resp); err != nil || resp.Watermark == nil {
 		return err
@@ -132,6 +140,9 @@ func (w *watch) flushOpen(stalled string) error {
 
 // send sends the changes, the last of them in a response.
 func (w *watch) send(last *kvv1.WatchResponse) error {
+	if err := w.verifyExpiries(); err != nil {
+		return err
+	}
 	changes := w.changes
 	w.changes = nil
 	if err := labels.Check(w.req.GetLabels(), changes...); err != nil {

@@ -37,6 +37,9 @@ func (w *watch) sendSnapshot(ctx context.Context, why string) error {
 		err = w.closeLogs(ctx, ns, mayBeIncomplete)
 	}
 	w.passClearing()
+	if err == nil {
+		err = w.expireBeforeList()
+	}
 	var listedAt hlc.Timestamp
 	if err == nil {
 		listedAt, err = w.sendList(ctx, t, ns)

@@ -59,6 +59,7 @@ func (w *watch) addAll(changes []*change) (rewound bool) {
 			n++
 		}
 		if !wasOpen {
+			w.expireUpTo(changes[0].at)
 			s.earlier = len(w.changes)
 		}
 		w.addTogether(changes[:n])

@@ -71,6 +71,7 @@ func (s *Service) ListWatches(context.Context, *kvv1.ListWatchesRequest) (*kvv1.
 
 type metrics struct {
 	readFirst prometheus.Counter
+	searches  prometheus.Counter
 	lists     *prometheus.CounterVec
 }
 
@@ -90,11 +91,12 @@ func (s *Service) register(with prometheus.Registerer) {
 		return age
 	}
 	s.metrics.readFirst = prometheus.NewCounter(prometheus.CounterOpts(opts("read_first_total", "Keys that had to be read before a change was delivered to a watch, because too few replicas had the change in their logs.")))
+	s.metrics.searches = prometheus.NewCounter(prometheus.CounterOpts(opts("expiry_searches_total", "Times that a watch made the replicas search its keys for values that expire.")))
 	s.metrics.lists = prometheus.NewCounterVec(prometheus.CounterOpts(opts("lists_total", "Times that a watch began to list all current records, by cause.")), []string{"why"})
 	for _, why := range []string{"asked", "log_too_short", "replaced", "incomplete", "flushed"} {
 		s.metrics.lists.WithLabelValues(why)
 	}
-	with.MustRegister(s.metrics.readFirst, s.metrics.lists,
+	with.MustRegister(s.metrics.readFirst, s.metrics.searches, s.metrics.lists,
 		gauge("watches", "Watches that the node serves.", func() float64 { return float64(s.watching()) }),
 		gauge("lag_seconds", "Age of the watermark of the slowest watch.", func() float64 { return oldest(func(*watch) bool { return true }).Seconds() }),
 		gauge("watermark_age_seconds", "Age of the oldest watermark that is stalled because replicas are missing, or 0.", func() float64 {

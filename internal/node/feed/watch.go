@@ -55,6 +55,10 @@ type watch struct {
 	catchUpBegan time.Time
 	// ticket is nil unless the watch waits for a catch-up reader.
 	ticket *ticket
+	// expiries is nil unless the watch delivers them. expiryErr is why it cannot, which the next send returns.
+	expiries  *expiries
+	expiryErr error
+	doubtful  []doubtfulExpiry
 	sender
 	status struct {
 		sync.Mutex
@@ -77,6 +81,7 @@ func (s *Service) Watch(r *kvv1.WatchRequest, stream grpc.ServerStreamingServer[
 	}
 	defer leave()
 	defer w.detach()
+	defer w.endExpiries()
 	if err = w.begin(ctx); err == nil && r.GetPeek() {
 		if complete, err := w.peek(ctx); complete || err != nil {
 			return err
@@ -139,10 +144,12 @@ func (w *watch) check(ctx context.Context) error {
 		}
 	}
 	switch token, timed := len(r.GetToken()) > 0, r.GetFromMs() != 0; {
-	case token && timed || r.GetFromStart() && (token || timed):
+	case token && timed || r.GetFromStart() && (token && !r.GetExpiries() || timed):
 		return badField("token", "a watch begins at a token, at a time or with all records, and not at several of these")
 	case r.GetPeek() && (r.GetUntilMs() == 0 || !token && !timed):
 		return badField("peek", "a peek needs until_ms, and a token or a time at which it begins")
+	case r.GetPeek() && r.GetExpiries():
+		return badField("peek", "a peek has no expiries")
 	case r.GetUntilNow() && r.GetUntilMs() == 0:
 		return badField("until_now", "until_now needs until_ms")
 	case r.GetShare() >= max(1, r.GetShares()):
@@ -159,7 +166,8 @@ func (w *watch) check(ctx context.Context) error {
 	if end := r.GetEnd(); len(end) > 0 && (len(w.keys.end) == 0 || string(end) < string(w.keys.end)) {
 		w.keys.end = end
 	}
-	if w.inOrder = r.GetInOrder() || r.GetUntilMs() != 0; r.GetUntilMs() != 0 {
+	w.inOrder = r.GetInOrder() || r.GetUntilMs() != 0 || (r.GetExpiries() && !r.GetUnorderedExpiries())
+	if r.GetUntilMs() != 0 {
 		w.until = hlc.At(w.fromClients(r.GetUntilMs()).Millis()+1) - 1
 	}
 	// The client may have created the namespace, or turned its feed on, a moment ago.
@@ -216,13 +224,18 @@ func (w *watch) begin(ctx context.Context) error {
 	}
 	w.owner = ownerOf(t, w.namespace, w.req)
 	w.setOrigin(t, ns)
+	if w.req.GetExpiries() {
+		if err := t.NeedVersion(topology.VersionExpiries, "a watch of expiries"); err != nil {
+			return kverror.AsError(err)
+		}
+	}
 	switch {
-	case w.req.GetFromStart():
+	case w.req.GetFromStart() && len(w.req.GetToken()) == 0:
 		return w.sendSnapshot(ctx, "asked")
 	case w.req.GetFromMs() != 0:
 		at := max(w.fromClients(w.req.GetFromMs()), 1) - 1
 		w.position = position{watermark: at, allRead: at}
-		return nil
+		return w.beginExpiries(at)
 	case len(w.req.GetToken()) == 0:
 		return w.beginNow(ctx, ns)
 	}
@@ -236,12 +249,18 @@ func (w *watch) begin(ctx context.Context) error {
 		return kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "the token is newer than the topology or the clock of this node")
 	}
 	w.resumeToken = given
-	return nil
+	if err := w.beginExpiries(given.watermark); err != nil || !w.req.GetFromStart() {
+		return err
+	}
+	return w.sendSnapshot(ctx, "asked")
 }
 
 // beginNow attaches at the end of the shared reader, and stays attached for as long as it can.
 func (w *watch) beginNow(ctx context.Context, ns *topology.Namespace) error {
 	asked := w.now()
+	if err := w.beginExpiries(asked); err != nil {
+		return err
+	}
 	for {
 		if w.shared == nil {
 			w.shared = w.acquireShared(w.sharedKey(false), ns)
@@ -343,6 +362,7 @@ func (w *watch) attach(ns *topology.Namespace) cursor {
 // streamLive delivers the changes of the shared reader. It returns nil when the watch needs another reader, or has reached its end.
 func (w *watch) streamLive(ctx context.Context, s cursor) error {
 	from, skipped := w.watermark, false
+	defer w.forgetWithheld()
 	for !w.ended() {
 		ns, err := w.current()
 		if err != nil {
@@ -353,17 +373,9 @@ func (w *watch) streamLive(ctx context.Context, s cursor) error {
 			return nil
 		}
 		for _, b := range batches {
-			changes := b.unordered
-			if w.inOrder {
-				changes = b.ordered
-			}
-			var selected []*change
-			for _, c := range s.wanted(changes) {
-				if (w.keys.has(c.vnode, c.Key) || (w.isLock(c) || w.isClearing(c)) && w.keys.hasVnode(c.vnode)) && s.delivers(c, from) {
-					selected = append(selected, c)
-				}
-			}
-			if w.addAll(selected) {
+			if !w.inOrder {
+				w.addUnordered(b, s, from)
+			} else if w.addAll(w.selected(b.ordered, s, from)) {
 				return w.flush(state.stalled)
 			}
 			if s.next >= s.lateFrom && b.watermark >= w.watermark {
@@ -387,4 +399,26 @@ func (w *watch) streamLive(ctx context.Context, s cursor) error {
 		}
 	}
 	return nil
+}
+
+// selected returns those changes of the next batch that are for a watch which has attached at a watermark.
+func (w *watch) selected(changes []*change, s cursor, attachedAt hlc.Timestamp) (out []*change) {
+	for _, c := range s.wanted(changes) {
+		if (w.keys.has(c.vnode, c.Key) || (w.isLock(c) || w.isClearing(c)) && w.keys.hasVnode(c.vnode)) && s.delivers(c, attachedAt) {
+			out = append(out, c)
+		}
+	}
+	return out
+}
+
+// addUnordered adds the next batch to an unordered watch. Its expiries follow from the ordered changes.
+func (w *watch) addUnordered(b batch, s cursor, attachedAt hlc.Timestamp) {
+	for _, c := range w.selected(b.unordered, s, attachedAt) {
+		w.deliverAfterExpiry(c)
+	}
+	if w.tracks() {
+		for _, c := range w.selected(b.ordered, s, attachedAt) {
+			w.track(c)
+		}
+	}
 }

@@ -78,6 +78,9 @@ func (r *reader) advanceWatermark(ctx context.Context, to, closed hlc.Timestamp,
 		}
 		if c := r.emit(e, b); !c.due {
 			c.due, r.due = true, append(r.due, c)
+			if hlc.At(e.Averted) > r.watermark+1 {
+				r.avert(e)
+			}
 		}
 	}
 	r.rows.drop(to)

@@ -65,7 +65,11 @@ func (f *Filler) copyRows(ctx context.Context, t *topology.Topology, j job, plac
 	for !f.cfg.Store.Disk.Short() { // else the space is for records
 		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Changes{Changes: &replicav1.Changes{
 			Namespace: place.Namespace, Vnodes: []uint32{place.Vnode}, After: uint64(after), Until: uint64(until), LimitBytes: batchBytes,
+			Rows: replicav1.Changes_ROWS_WRITES_AND_TRACES,
 		}}})
+		if reply.GetChanges().GetKeepsTraces() {
+			err = into.KeepTraces()
+		}
 		if err == nil {
 			err = f.storeRows(ctx, j, into, reply.GetChanges().GetRows())
 		}

@@ -150,6 +150,11 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 			return nil, err
 		}
 	}
+	if op.GetKeepTraces() {
+		if err := log.KeepTraces(); err != nil {
+			return nil, err
+		}
+	}
 	now := hlc.At(f.cfg.Clock.Now())
 	leastLag := log.Delays.LeastLag(now)
 	if ns.Cutover >= topology.Closing {
@@ -159,7 +164,7 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 	if err := log.Close(closed); err != nil {
 		return nil, err
 	}
-	res := &replicav1.ChangesResult{Closed: uint64(closed)}
+	res := &replicav1.ChangesResult{Closed: uint64(closed), KeepsTraces: log.KeepsTraces()}
 	rows, err := readRows(log, ns, op, res)
 	if err != nil {
 		return nil, err
@@ -196,6 +201,15 @@ func readRows(log *storage.Log, ns *topology.Namespace, op *replicav1.Changes, r
 	}
 	if q.Until == 0 {
 		q.Until = hlc.Max
+	}
+	switch op.GetRows() {
+	case replicav1.Changes_ROWS_STORED:
+		rows, res.NextKey, err = log.Expiring(q)
+		return rows, err
+	case replicav1.Changes_ROWS_TRACES:
+		q.Traces, q.NoWrites = true, true
+	case replicav1.Changes_ROWS_WRITES_AND_TRACES:
+		q.Traces = true
 	}
 	if op.GetCursor() != 0 {
 		if rows, res.Cursor, err = log.Recent(op.GetCursor(), q); err != nil || res.Cursor != 0 {

@@ -205,7 +205,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 			}
 		}
 		was, counts := s.replacedBy(c, c.keys[i], w)
-		err := s.addRows(c, c.keys[i], w)
+		err := errors.Join(s.addRows(c, c.keys[i], w), s.traceReplaced(c, c.keys[i], w))
 		before := c.batch.Count()
 		if err = errors.Join(err, s.addRecord(c, c.keys[i], w)); err != nil {
 			s.forget(c.keys[:i+1])

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,7 +49,12 @@ type logState struct {
 	reserved hlc.Timestamp
 	// copied replaces began for the vnodes whose rows came from other nodes.
 	copied map[uint32]hlc.Timestamp
+	// traces is set once a watch has asked for expiries: see traces.go.
+	traces bool
 }
+
+// tracesMark stands in the place of a vnode in the encoding of a state that has traces. Earlier releases can read that.
+const tracesMark = math.MaxUint32
 
 // Of returns the log of a namespace, or nil if it has none.
 func (l *Logs) Of(namespace uint32) *Log {
@@ -86,7 +92,7 @@ func (l *Log) Since() uint64 { return l.state.Load().since }
 func (l *Log) Begin(since uint64, after hlc.Timestamp) error {
 	return l.change(func(s *logState) {
 		if s.since < since {
-			s.since, s.began, s.copied = since, after, nil
+			s.since, s.began, s.copied, s.traces = since, after, nil, false
 		}
 	})
 }
@@ -190,6 +196,9 @@ func (s *logState) encode() []byte {
 	for vnode, after := range s.copied {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(vnode)), uint64(after))
 	}
+	if s.traces {
+		b = append(binary.AppendUvarint(b, tracesMark), 0)
+	}
 	return b
 }
 
@@ -206,10 +215,12 @@ func decodeLogState(b []byte) (*logState, error) {
 	if err != nil || len(b) > 0 || len(numbers) < 4 || len(numbers)%2 != 0 {
 		return nil, errors.Join(err, fmt.Errorf("%w: state of a log", ErrCorrupt))
 	}
-	s := &logState{numbers[0], hlc.Timestamp(numbers[1]), hlc.Timestamp(numbers[2]), hlc.Timestamp(numbers[3]), map[uint32]hlc.Timestamp{}}
+	s := &logState{numbers[0], hlc.Timestamp(numbers[1]), hlc.Timestamp(numbers[2]), hlc.Timestamp(numbers[3]), map[uint32]hlc.Timestamp{}, false}
 	for i := 4; i < len(numbers); i += 2 {
 		s.copied[uint32(numbers[i])] = hlc.Timestamp(numbers[i+1])
 	}
+	_, s.traces = s.copied[tracesMark]
+	delete(s.copied, tracesMark)
 	return s, nil
 }
 

@@ -164,7 +164,7 @@ func (s *Store) removeLatched(p Place, keys [][]byte) (int, error) {
 	defer s.Census.changing.RUnlock()
 	s.latches.lock(&set)
 	defer s.latches.unlock(&set)
-	certificate := s.GC.State(p).Certificate
+	certificate, n := s.GC.State(p).Certificate, 0
 	for _, k := range full {
 		value, err := s.get(k)
 		if errors.Is(err, ErrNotFound) {
@@ -180,16 +180,16 @@ func (s *Store) removeLatched(p Place, keys [][]byte) (int, error) {
 		if !removable(rec, certificate) {
 			continue
 		}
-		if err := b.Delete(k, nil); err != nil {
+		if err := errors.Join(b.Delete(k, nil), s.traceCollected(b, p, k[placeKeyLen:], value, rec)); err != nil {
 			return 0, err
 		}
+		n++
 		if key := k[placeKeyLen:]; s.Census.counts(p, key) && !s.RangeTombstones(p).Deletes(key, value) {
 			s.Census.note(p, key, census.RowOf(key, &rec), census.Row{})
 		}
 		// The cache forgets the record before it is gone, and cannot learn it again while the latch is held.
 		s.latches.of(k).drop(k)
 	}
-	n := int(b.Count())
 	if n == 0 {
 		return 0, nil
 	}

@@ -115,6 +115,7 @@ func (l *Log) Add(rows []*changelog.Row) error {
 	defer b.Close()
 	for _, r := range rows {
 		key := l.appendRowKey(nil, r)
+		r.Doubtful = r.Trace // a copy must not count as a second vote
 		if content, err := l.store.get(key); err == nil {
 			if own, err := changelog.Decode(r.Vnode, r.Time, r.Key, content); err == nil {
 				r.Merge(own)
@@ -138,6 +139,8 @@ type RowQuery struct {
 	// Only times in (After, Until] are selected.
 	After, Until hlc.Timestamp
 	KeysOnly     bool
+	// Traces selects those, too. NoWrites leaves out all other rows.
+	Traces, NoWrites bool
 	// LimitBytes bounds the result, except that it has all rows of its last time.
 	LimitBytes int
 }
@@ -237,6 +240,9 @@ func (p *rowPage) add(it *pebble.Iterator, r Row) (err error) {
 	if r.Content, err = it.ValueAndErr(); err != nil {
 		return readError(err)
 	}
+	if trace := changelog.IsTrace(r.Content); (trace && !p.Traces) || (!trace && p.NoWrites) {
+		return nil
+	}
 	if r, err = p.shaped(r); err != nil {
 		return err
 	}
@@ -277,7 +283,7 @@ func (p *rowPage) shorten() {
 func (l *Log) Probe(vnode uint32, at hlc.Timestamp, key []byte) (rows []Row, err error) {
 	q, lower := RowQuery{KeysOnly: true}, l.appendRowStart(nil, periodOf(at), vnode, at)
 	err = l.store.each(lower, successor(lower), func(k, content []byte) (bool, error) {
-		if len(k) < rowKeyLen || !bytes.Equal(k[rowKeyLen:], key) {
+		if len(k) < rowKeyLen || !bytes.Equal(k[rowKeyLen:], key) || changelog.IsTrace(content) {
 			return true, nil
 		}
 		r, err := q.shaped(Row{vnode, at, key, content})

@@ -63,8 +63,13 @@ type WatchRequest struct {
 	// For Kvasir's own tools: deliver a FLUSHDB of many keys as one change of a reserved key. Other
 	// watches get a list instead.
 	RangeTombstones bool `protobuf:"varint,23,opt,name=range_tombstones,json=rangeTombstones,proto3" json:"range_tombstones,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Also send a change for each value that expires, at least once. This implies in_order. With
+	// from_start, the request may have a token as well: the expiries after it then precede the list.
+	Expiries bool `protobuf:"varint,24,opt,name=expiries,proto3" json:"expiries,omitempty"`
+	// For Kvasir's own tools: expiries do not imply in_order. Their guarantees are weaker then.
+	UnorderedExpiries bool `protobuf:"varint,25,opt,name=unordered_expiries,json=unorderedExpiries,proto3" json:"unordered_expiries,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *WatchRequest) Reset() {
@@ -230,7 +235,21 @@ func (x *WatchRequest) GetRangeTombstones() bool {
 	return false
 }
 
-// Change is a write, or a record of a list.
+func (x *WatchRequest) GetExpiries() bool {
+	if x != nil {
+		return x.Expiries
+	}
+	return false
+}
+
+func (x *WatchRequest) GetUnorderedExpiries() bool {
+	if x != nil {
+		return x.UnorderedExpiries
+	}
+	return false
+}
+
+// Change is a write, an expiry, or a record of a list.
 type Change struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Key     []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -249,7 +268,11 @@ type Change struct {
 	// told that the outcome is unknown.
 	Late bool `protobuf:"varint,9,opt,name=late,proto3" json:"late,omitempty"`
 	// As in ScanRecord.
-	Type          string `protobuf:"bytes,12,opt,name=type,proto3" json:"type,omitempty"`
+	Type string `protobuf:"bytes,12,opt,name=type,proto3" json:"type,omitempty"`
+	// The value with this version has expired, at expires_at_ms. The change has no value.
+	Expired bool `protobuf:"varint,13,opt,name=expired,proto3" json:"expired,omitempty"`
+	// With expired: the value was a hash of Redis, and has ended with its last field.
+	ByMembers     bool `protobuf:"varint,14,opt,name=by_members,json=byMembers,proto3" json:"by_members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -352,6 +375,20 @@ func (x *Change) GetType() string {
 		return x.Type
 	}
 	return ""
+}
+
+func (x *Change) GetExpired() bool {
+	if x != nil {
+		return x.Expired
+	}
+	return false
+}
+
+func (x *Change) GetByMembers() bool {
+	if x != nil {
+		return x.ByMembers
+	}
+	return false
 }
 
 // Watermark says that every acknowledged write up to a time has been sent.
@@ -732,7 +769,7 @@ var File_kvasir_kv_v1_feed_proto protoreflect.FileDescriptor
 
 const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\n" +
-	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xf0\x03\n" +
+	"\x17kvasir/kv/v1/feed.proto\x12\fkvasir.kv.v1\x1a\x15kvasir/kv/v1/kv.proto\"\xbb\x04\n" +
 	"\fWatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
@@ -754,7 +791,9 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\x03raw\x18\x0f \x01(\bR\x03raw\x12\x16\n" +
 	"\x06labels\x18\x14 \x01(\bR\x06labels\x12\x12\n" +
 	"\x04peek\x18\x15 \x01(\bR\x04peek\x12)\n" +
-	"\x10range_tombstones\x18\x17 \x01(\bR\x0frangeTombstones\"\xa3\x02\n" +
+	"\x10range_tombstones\x18\x17 \x01(\bR\x0frangeTombstones\x12\x1a\n" +
+	"\bexpiries\x18\x18 \x01(\bR\bexpiries\x12-\n" +
+	"\x12unordered_expiries\x18\x19 \x01(\bR\x11unorderedExpiries\"\xdc\x02\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\bR\adeleted\x12\x14\n" +
@@ -765,7 +804,10 @@ const file_kvasir_kv_v1_feed_proto_rawDesc = "" +
 	"\ttimestamp\x18\a \x01(\x06R\ttimestamp\x12\x17\n" +
 	"\atime_ms\x18\b \x01(\x04R\x06timeMs\x12\x12\n" +
 	"\x04late\x18\t \x01(\bR\x04late\x12\x12\n" +
-	"\x04type\x18\f \x01(\tR\x04type\"\x84\x01\n" +
+	"\x04type\x18\f \x01(\tR\x04type\x12\x18\n" +
+	"\aexpired\x18\r \x01(\bR\aexpired\x12\x1d\n" +
+	"\n" +
+	"by_members\x18\x0e \x01(\bR\tbyMembers\"\x84\x01\n" +
 	"\tWatermark\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x1c\n" +
 	"\ttimestamp\x18\x02 \x01(\x06R\ttimestamp\x12\x17\n" +

@@ -133,6 +133,60 @@ func (Collect_Step) EnumDescriptor() ([]byte, []int) {
 	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{21, 0}
 }
 
+type Changes_Rows int32
+
+const (
+	// The rows of writes.
+	Changes_ROWS_UNSPECIFIED       Changes_Rows = 0
+	Changes_ROWS_TRACES            Changes_Rows = 1
+	Changes_ROWS_WRITES_AND_TRACES Changes_Rows = 2
+	// The stored values of one vnode, as the traces that they would leave, in the order of keys.
+	Changes_ROWS_STORED Changes_Rows = 3
+)
+
+// Enum value maps for Changes_Rows.
+var (
+	Changes_Rows_name = map[int32]string{
+		0: "ROWS_UNSPECIFIED",
+		1: "ROWS_TRACES",
+		2: "ROWS_WRITES_AND_TRACES",
+		3: "ROWS_STORED",
+	}
+	Changes_Rows_value = map[string]int32{
+		"ROWS_UNSPECIFIED":       0,
+		"ROWS_TRACES":            1,
+		"ROWS_WRITES_AND_TRACES": 2,
+		"ROWS_STORED":            3,
+	}
+)
+
+func (x Changes_Rows) Enum() *Changes_Rows {
+	p := new(Changes_Rows)
+	*p = x
+	return p
+}
+
+func (x Changes_Rows) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Changes_Rows) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvasir_replica_v1_replica_proto_enumTypes[2].Descriptor()
+}
+
+func (Changes_Rows) Type() protoreflect.EnumType {
+	return &file_kvasir_replica_v1_replica_proto_enumTypes[2]
+}
+
+func (x Changes_Rows) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Changes_Rows.Descriptor instead.
+func (Changes_Rows) EnumDescriptor() ([]byte, []int) {
+	return file_kvasir_replica_v1_replica_proto_rawDescGZIP(), []int{23, 0}
+}
+
 // Entry is a user key with its record in storage encoding.
 type Entry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2519,7 +2573,10 @@ type Changes struct {
 	// Leave out the writes that were made in these linked clusters.
 	SkippedSites []byte `protobuf:"bytes,14,opt,name=skipped_sites,json=skippedSites,proto3" json:"skipped_sites,omitempty"`
 	// Also return what rows the receiver has of these vnodes, although it may answer no reads of them.
-	OtherVnodes   []uint32 `protobuf:"varint,15,rep,packed,name=other_vnodes,json=otherVnodes,proto3" json:"other_vnodes,omitempty"`
+	OtherVnodes []uint32 `protobuf:"varint,15,rep,packed,name=other_vnodes,json=otherVnodes,proto3" json:"other_vnodes,omitempty"`
+	// From now on, the log gets a trace of each expired value that is overwritten or collected.
+	KeepTraces    bool         `protobuf:"varint,16,opt,name=keep_traces,json=keepTraces,proto3" json:"keep_traces,omitempty"`
+	Rows          Changes_Rows `protobuf:"varint,17,opt,name=rows,proto3,enum=kvasir.replica.v1.Changes_Rows" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2657,6 +2714,20 @@ func (x *Changes) GetOtherVnodes() []uint32 {
 		return x.OtherVnodes
 	}
 	return nil
+}
+
+func (x *Changes) GetKeepTraces() bool {
+	if x != nil {
+		return x.KeepTraces
+	}
+	return false
+}
+
+func (x *Changes) GetRows() Changes_Rows {
+	if x != nil {
+		return x.Rows
+	}
+	return Changes_ROWS_UNSPECIFIED
 }
 
 type Probe struct {
@@ -2797,8 +2868,11 @@ type ChangesResult struct {
 	Closed uint64 `protobuf:"fixed64,3,opt,name=closed,proto3" json:"closed,omitempty"`
 	// For each vnode that was asked for: the log has all rows after this time. Empty if the rows are
 	// those since a cursor, or of probes.
-	Begins        []uint64 `protobuf:"fixed64,4,rep,packed,name=begins,proto3" json:"begins,omitempty"`
-	Cursor        uint64   `protobuf:"fixed64,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Begins      []uint64 `protobuf:"fixed64,4,rep,packed,name=begins,proto3" json:"begins,omitempty"`
+	Cursor      uint64   `protobuf:"fixed64,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	KeepsTraces bool     `protobuf:"varint,6,opt,name=keeps_traces,json=keepsTraces,proto3" json:"keeps_traces,omitempty"`
+	// With ROWS_STORED: the start of the next page. Empty if there is none.
+	NextKey       []byte `protobuf:"bytes,7,opt,name=next_key,json=nextKey,proto3" json:"next_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2866,6 +2940,20 @@ func (x *ChangesResult) GetCursor() uint64 {
 		return x.Cursor
 	}
 	return 0
+}
+
+func (x *ChangesResult) GetKeepsTraces() bool {
+	if x != nil {
+		return x.KeepsTraces
+	}
+	return false
+}
+
+func (x *ChangesResult) GetNextKey() []byte {
+	if x != nil {
+		return x.NextKey
+	}
+	return nil
 }
 
 // Held asks in which places, each a vnode of a namespace, the receiver has records, including dead
@@ -4254,7 +4342,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"oldestDead\x12!\n" +
 	"\fdead_records\x18\x06 \x01(\x04R\vdeadRecords\x12\x10\n" +
 	"\x03run\x18\a \x01(\x04R\x03run\x12\x16\n" +
-	"\x06closed\x18\b \x01(\x06R\x06closed\"\xaa\x03\n" +
+	"\x06closed\x18\b \x01(\x06R\x06closed\"\xdc\x04\n" +
 	"\aChanges\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x16\n" +
 	"\x06vnodes\x18\x02 \x03(\rR\x06vnodes\x12\x14\n" +
@@ -4272,7 +4360,15 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\await_ms\x18\f \x01(\rR\x06waitMs\x120\n" +
 	"\x06probes\x18\r \x03(\v2\x18.kvasir.replica.v1.ProbeR\x06probes\x12#\n" +
 	"\rskipped_sites\x18\x0e \x01(\fR\fskippedSites\x12!\n" +
-	"\fother_vnodes\x18\x0f \x03(\rR\votherVnodes\"C\n" +
+	"\fother_vnodes\x18\x0f \x03(\rR\votherVnodes\x12\x1f\n" +
+	"\vkeep_traces\x18\x10 \x01(\bR\n" +
+	"keepTraces\x123\n" +
+	"\x04rows\x18\x11 \x01(\x0e2\x1f.kvasir.replica.v1.Changes.RowsR\x04rows\"Z\n" +
+	"\x04Rows\x12\x14\n" +
+	"\x10ROWS_UNSPECIFIED\x10\x00\x12\x0f\n" +
+	"\vROWS_TRACES\x10\x01\x12\x1a\n" +
+	"\x16ROWS_WRITES_AND_TRACES\x10\x02\x12\x0f\n" +
+	"\vROWS_STORED\x10\x03\"C\n" +
 	"\x05Probe\x12\x14\n" +
 	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12\x12\n" +
 	"\x04time\x18\x02 \x01(\x06R\x04time\x12\x10\n" +
@@ -4281,13 +4377,15 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\x05vnode\x18\x01 \x01(\rR\x05vnode\x12\x12\n" +
 	"\x04time\x18\x02 \x01(\x06R\x04time\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x18\n" +
-	"\acontent\x18\x04 \x01(\fR\acontent\"\x95\x01\n" +
+	"\acontent\x18\x04 \x01(\fR\acontent\"\xd3\x01\n" +
 	"\rChangesResult\x12*\n" +
 	"\x04rows\x18\x01 \x03(\v2\x16.kvasir.replica.v1.RowR\x04rows\x12\x10\n" +
 	"\x03cut\x18\x02 \x01(\x06R\x03cut\x12\x16\n" +
 	"\x06closed\x18\x03 \x01(\x06R\x06closed\x12\x16\n" +
 	"\x06begins\x18\x04 \x03(\x06R\x06begins\x12\x16\n" +
-	"\x06cursor\x18\x05 \x01(\x06R\x06cursor\"s\n" +
+	"\x06cursor\x18\x05 \x01(\x06R\x06cursor\x12!\n" +
+	"\fkeeps_traces\x18\x06 \x01(\bR\vkeepsTraces\x12\x19\n" +
+	"\bnext_key\x18\a \x01(\fR\anextKey\"s\n" +
 	"\x04Held\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x14\n" +
 	"\x05vnode\x18\x02 \x01(\rR\x05vnode\x12\x1a\n" +
@@ -4385,116 +4483,118 @@ func file_kvasir_replica_v1_replica_proto_rawDescGZIP() []byte {
 	return file_kvasir_replica_v1_replica_proto_rawDescData
 }
 
-var file_kvasir_replica_v1_replica_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_kvasir_replica_v1_replica_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_kvasir_replica_v1_replica_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_kvasir_replica_v1_replica_proto_goTypes = []any{
 	(Source)(0),           // 0: kvasir.replica.v1.Source
 	(Collect_Step)(0),     // 1: kvasir.replica.v1.Collect.Step
-	(*Entry)(nil),         // 2: kvasir.replica.v1.Entry
-	(*Apply)(nil),         // 3: kvasir.replica.v1.Apply
-	(*ApplyResult)(nil),   // 4: kvasir.replica.v1.ApplyResult
-	(*Read)(nil),          // 5: kvasir.replica.v1.Read
-	(*RowQuery)(nil),      // 6: kvasir.replica.v1.RowQuery
-	(*RowPage)(nil),       // 7: kvasir.replica.v1.RowPage
-	(*Census)(nil),        // 8: kvasir.replica.v1.Census
-	(*Tally)(nil),         // 9: kvasir.replica.v1.Tally
-	(*ReadResult)(nil),    // 10: kvasir.replica.v1.ReadResult
-	(*Propose)(nil),       // 11: kvasir.replica.v1.Propose
-	(*Transaction)(nil),   // 12: kvasir.replica.v1.Transaction
-	(*Change)(nil),        // 13: kvasir.replica.v1.Change
-	(*ScannedRange)(nil),  // 14: kvasir.replica.v1.ScannedRange
-	(*ProposeResult)(nil), // 15: kvasir.replica.v1.ProposeResult
-	(*Scan)(nil),          // 16: kvasir.replica.v1.Scan
-	(*ScanResult)(nil),    // 17: kvasir.replica.v1.ScanResult
-	(*Digest)(nil),        // 18: kvasir.replica.v1.Digest
-	(*DigestNode)(nil),    // 19: kvasir.replica.v1.DigestNode
-	(*DigestResult)(nil),  // 20: kvasir.replica.v1.DigestResult
-	(*List)(nil),          // 21: kvasir.replica.v1.List
-	(*ListResult)(nil),    // 22: kvasir.replica.v1.ListResult
-	(*Collect)(nil),       // 23: kvasir.replica.v1.Collect
-	(*CollectResult)(nil), // 24: kvasir.replica.v1.CollectResult
-	(*Changes)(nil),       // 25: kvasir.replica.v1.Changes
-	(*Probe)(nil),         // 26: kvasir.replica.v1.Probe
-	(*Row)(nil),           // 27: kvasir.replica.v1.Row
-	(*ChangesResult)(nil), // 28: kvasir.replica.v1.ChangesResult
-	(*Held)(nil),          // 29: kvasir.replica.v1.Held
-	(*Cursor)(nil),        // 30: kvasir.replica.v1.Cursor
-	(*CursorResult)(nil),  // 31: kvasir.replica.v1.CursorResult
-	(*HeldResult)(nil),    // 32: kvasir.replica.v1.HeldResult
-	(*Confirm)(nil),       // 33: kvasir.replica.v1.Confirm
-	(*Ping)(nil),          // 34: kvasir.replica.v1.Ping
-	(*PingResult)(nil),    // 35: kvasir.replica.v1.PingResult
-	(*Call)(nil),          // 36: kvasir.replica.v1.Call
-	(*Reply)(nil),         // 37: kvasir.replica.v1.Reply
-	(*LinkRequest)(nil),   // 38: kvasir.replica.v1.LinkRequest
-	(*LinkResponse)(nil),  // 39: kvasir.replica.v1.LinkResponse
-	(*Relay)(nil),         // 40: kvasir.replica.v1.Relay
-	(*RelayResult)(nil),   // 41: kvasir.replica.v1.RelayResult
-	(*v1.Version)(nil),    // 42: kvasir.kv.v1.Version
-	(*v1.Error)(nil),      // 43: kvasir.kv.v1.Error
-	(*v1.Receipt)(nil),    // 44: kvasir.kv.v1.Receipt
+	(Changes_Rows)(0),     // 2: kvasir.replica.v1.Changes.Rows
+	(*Entry)(nil),         // 3: kvasir.replica.v1.Entry
+	(*Apply)(nil),         // 4: kvasir.replica.v1.Apply
+	(*ApplyResult)(nil),   // 5: kvasir.replica.v1.ApplyResult
+	(*Read)(nil),          // 6: kvasir.replica.v1.Read
+	(*RowQuery)(nil),      // 7: kvasir.replica.v1.RowQuery
+	(*RowPage)(nil),       // 8: kvasir.replica.v1.RowPage
+	(*Census)(nil),        // 9: kvasir.replica.v1.Census
+	(*Tally)(nil),         // 10: kvasir.replica.v1.Tally
+	(*ReadResult)(nil),    // 11: kvasir.replica.v1.ReadResult
+	(*Propose)(nil),       // 12: kvasir.replica.v1.Propose
+	(*Transaction)(nil),   // 13: kvasir.replica.v1.Transaction
+	(*Change)(nil),        // 14: kvasir.replica.v1.Change
+	(*ScannedRange)(nil),  // 15: kvasir.replica.v1.ScannedRange
+	(*ProposeResult)(nil), // 16: kvasir.replica.v1.ProposeResult
+	(*Scan)(nil),          // 17: kvasir.replica.v1.Scan
+	(*ScanResult)(nil),    // 18: kvasir.replica.v1.ScanResult
+	(*Digest)(nil),        // 19: kvasir.replica.v1.Digest
+	(*DigestNode)(nil),    // 20: kvasir.replica.v1.DigestNode
+	(*DigestResult)(nil),  // 21: kvasir.replica.v1.DigestResult
+	(*List)(nil),          // 22: kvasir.replica.v1.List
+	(*ListResult)(nil),    // 23: kvasir.replica.v1.ListResult
+	(*Collect)(nil),       // 24: kvasir.replica.v1.Collect
+	(*CollectResult)(nil), // 25: kvasir.replica.v1.CollectResult
+	(*Changes)(nil),       // 26: kvasir.replica.v1.Changes
+	(*Probe)(nil),         // 27: kvasir.replica.v1.Probe
+	(*Row)(nil),           // 28: kvasir.replica.v1.Row
+	(*ChangesResult)(nil), // 29: kvasir.replica.v1.ChangesResult
+	(*Held)(nil),          // 30: kvasir.replica.v1.Held
+	(*Cursor)(nil),        // 31: kvasir.replica.v1.Cursor
+	(*CursorResult)(nil),  // 32: kvasir.replica.v1.CursorResult
+	(*HeldResult)(nil),    // 33: kvasir.replica.v1.HeldResult
+	(*Confirm)(nil),       // 34: kvasir.replica.v1.Confirm
+	(*Ping)(nil),          // 35: kvasir.replica.v1.Ping
+	(*PingResult)(nil),    // 36: kvasir.replica.v1.PingResult
+	(*Call)(nil),          // 37: kvasir.replica.v1.Call
+	(*Reply)(nil),         // 38: kvasir.replica.v1.Reply
+	(*LinkRequest)(nil),   // 39: kvasir.replica.v1.LinkRequest
+	(*LinkResponse)(nil),  // 40: kvasir.replica.v1.LinkResponse
+	(*Relay)(nil),         // 41: kvasir.replica.v1.Relay
+	(*RelayResult)(nil),   // 42: kvasir.replica.v1.RelayResult
+	(*v1.Version)(nil),    // 43: kvasir.kv.v1.Version
+	(*v1.Error)(nil),      // 44: kvasir.kv.v1.Error
+	(*v1.Receipt)(nil),    // 45: kvasir.kv.v1.Receipt
 }
 var file_kvasir_replica_v1_replica_proto_depIdxs = []int32{
 	0,  // 0: kvasir.replica.v1.Apply.source:type_name -> kvasir.replica.v1.Source
-	2,  // 1: kvasir.replica.v1.Apply.entries:type_name -> kvasir.replica.v1.Entry
-	6,  // 2: kvasir.replica.v1.Read.rows:type_name -> kvasir.replica.v1.RowQuery
-	8,  // 3: kvasir.replica.v1.RowPage.census:type_name -> kvasir.replica.v1.Census
-	9,  // 4: kvasir.replica.v1.Census.tallies:type_name -> kvasir.replica.v1.Tally
-	7,  // 5: kvasir.replica.v1.ReadResult.rows:type_name -> kvasir.replica.v1.RowPage
-	13, // 6: kvasir.replica.v1.Propose.change:type_name -> kvasir.replica.v1.Change
-	6,  // 7: kvasir.replica.v1.Propose.query:type_name -> kvasir.replica.v1.RowQuery
-	12, // 8: kvasir.replica.v1.Propose.resolved:type_name -> kvasir.replica.v1.Transaction
-	42, // 9: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
-	12, // 10: kvasir.replica.v1.Change.transaction:type_name -> kvasir.replica.v1.Transaction
-	13, // 11: kvasir.replica.v1.Change.parts:type_name -> kvasir.replica.v1.Change
-	14, // 12: kvasir.replica.v1.Change.ranges:type_name -> kvasir.replica.v1.ScannedRange
-	43, // 13: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
-	42, // 14: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
-	44, // 15: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
-	7,  // 16: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
-	2,  // 17: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
-	19, // 18: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
-	2,  // 19: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
+	3,  // 1: kvasir.replica.v1.Apply.entries:type_name -> kvasir.replica.v1.Entry
+	7,  // 2: kvasir.replica.v1.Read.rows:type_name -> kvasir.replica.v1.RowQuery
+	9,  // 3: kvasir.replica.v1.RowPage.census:type_name -> kvasir.replica.v1.Census
+	10, // 4: kvasir.replica.v1.Census.tallies:type_name -> kvasir.replica.v1.Tally
+	8,  // 5: kvasir.replica.v1.ReadResult.rows:type_name -> kvasir.replica.v1.RowPage
+	14, // 6: kvasir.replica.v1.Propose.change:type_name -> kvasir.replica.v1.Change
+	7,  // 7: kvasir.replica.v1.Propose.query:type_name -> kvasir.replica.v1.RowQuery
+	13, // 8: kvasir.replica.v1.Propose.resolved:type_name -> kvasir.replica.v1.Transaction
+	43, // 9: kvasir.replica.v1.Change.version:type_name -> kvasir.kv.v1.Version
+	13, // 10: kvasir.replica.v1.Change.transaction:type_name -> kvasir.replica.v1.Transaction
+	14, // 11: kvasir.replica.v1.Change.parts:type_name -> kvasir.replica.v1.Change
+	15, // 12: kvasir.replica.v1.Change.ranges:type_name -> kvasir.replica.v1.ScannedRange
+	44, // 13: kvasir.replica.v1.ProposeResult.failure:type_name -> kvasir.kv.v1.Error
+	43, // 14: kvasir.replica.v1.ProposeResult.version:type_name -> kvasir.kv.v1.Version
+	45, // 15: kvasir.replica.v1.ProposeResult.receipt:type_name -> kvasir.kv.v1.Receipt
+	8,  // 16: kvasir.replica.v1.ProposeResult.rows:type_name -> kvasir.replica.v1.RowPage
+	3,  // 17: kvasir.replica.v1.ScanResult.entries:type_name -> kvasir.replica.v1.Entry
+	20, // 18: kvasir.replica.v1.DigestResult.nodes:type_name -> kvasir.replica.v1.DigestNode
+	3,  // 19: kvasir.replica.v1.ListResult.entries:type_name -> kvasir.replica.v1.Entry
 	1,  // 20: kvasir.replica.v1.Collect.step:type_name -> kvasir.replica.v1.Collect.Step
-	26, // 21: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
-	27, // 22: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
-	3,  // 23: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
-	5,  // 24: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
-	16, // 25: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
-	34, // 26: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
-	18, // 27: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
-	21, // 28: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
-	23, // 29: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
-	29, // 30: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
-	30, // 31: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
-	25, // 32: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
-	11, // 33: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
-	40, // 34: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
-	33, // 35: kvasir.replica.v1.Call.confirm:type_name -> kvasir.replica.v1.Confirm
-	43, // 36: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
-	4,  // 37: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
-	10, // 38: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
-	17, // 39: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
-	35, // 40: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
-	20, // 41: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
-	22, // 42: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
-	24, // 43: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
-	32, // 44: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
-	31, // 45: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
-	28, // 46: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
-	15, // 47: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
-	41, // 48: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
-	36, // 49: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
-	37, // 50: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
-	3,  // 51: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
-	37, // 52: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
-	38, // 53: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
-	39, // 54: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
-	54, // [54:55] is the sub-list for method output_type
-	53, // [53:54] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	27, // 21: kvasir.replica.v1.Changes.probes:type_name -> kvasir.replica.v1.Probe
+	2,  // 22: kvasir.replica.v1.Changes.rows:type_name -> kvasir.replica.v1.Changes.Rows
+	28, // 23: kvasir.replica.v1.ChangesResult.rows:type_name -> kvasir.replica.v1.Row
+	4,  // 24: kvasir.replica.v1.Call.apply:type_name -> kvasir.replica.v1.Apply
+	6,  // 25: kvasir.replica.v1.Call.read:type_name -> kvasir.replica.v1.Read
+	17, // 26: kvasir.replica.v1.Call.scan:type_name -> kvasir.replica.v1.Scan
+	35, // 27: kvasir.replica.v1.Call.ping:type_name -> kvasir.replica.v1.Ping
+	19, // 28: kvasir.replica.v1.Call.digest:type_name -> kvasir.replica.v1.Digest
+	22, // 29: kvasir.replica.v1.Call.list:type_name -> kvasir.replica.v1.List
+	24, // 30: kvasir.replica.v1.Call.collect:type_name -> kvasir.replica.v1.Collect
+	30, // 31: kvasir.replica.v1.Call.held:type_name -> kvasir.replica.v1.Held
+	31, // 32: kvasir.replica.v1.Call.cursor:type_name -> kvasir.replica.v1.Cursor
+	26, // 33: kvasir.replica.v1.Call.changes:type_name -> kvasir.replica.v1.Changes
+	12, // 34: kvasir.replica.v1.Call.propose:type_name -> kvasir.replica.v1.Propose
+	41, // 35: kvasir.replica.v1.Call.relay:type_name -> kvasir.replica.v1.Relay
+	34, // 36: kvasir.replica.v1.Call.confirm:type_name -> kvasir.replica.v1.Confirm
+	44, // 37: kvasir.replica.v1.Reply.error:type_name -> kvasir.kv.v1.Error
+	5,  // 38: kvasir.replica.v1.Reply.apply:type_name -> kvasir.replica.v1.ApplyResult
+	11, // 39: kvasir.replica.v1.Reply.read:type_name -> kvasir.replica.v1.ReadResult
+	18, // 40: kvasir.replica.v1.Reply.scan:type_name -> kvasir.replica.v1.ScanResult
+	36, // 41: kvasir.replica.v1.Reply.ping:type_name -> kvasir.replica.v1.PingResult
+	21, // 42: kvasir.replica.v1.Reply.digest:type_name -> kvasir.replica.v1.DigestResult
+	23, // 43: kvasir.replica.v1.Reply.list:type_name -> kvasir.replica.v1.ListResult
+	25, // 44: kvasir.replica.v1.Reply.collect:type_name -> kvasir.replica.v1.CollectResult
+	33, // 45: kvasir.replica.v1.Reply.held:type_name -> kvasir.replica.v1.HeldResult
+	32, // 46: kvasir.replica.v1.Reply.cursor:type_name -> kvasir.replica.v1.CursorResult
+	29, // 47: kvasir.replica.v1.Reply.changes:type_name -> kvasir.replica.v1.ChangesResult
+	16, // 48: kvasir.replica.v1.Reply.propose:type_name -> kvasir.replica.v1.ProposeResult
+	42, // 49: kvasir.replica.v1.Reply.relay:type_name -> kvasir.replica.v1.RelayResult
+	37, // 50: kvasir.replica.v1.LinkRequest.calls:type_name -> kvasir.replica.v1.Call
+	38, // 51: kvasir.replica.v1.LinkResponse.replies:type_name -> kvasir.replica.v1.Reply
+	4,  // 52: kvasir.replica.v1.Relay.apply:type_name -> kvasir.replica.v1.Apply
+	38, // 53: kvasir.replica.v1.RelayResult.replies:type_name -> kvasir.replica.v1.Reply
+	39, // 54: kvasir.replica.v1.ReplicaService.Link:input_type -> kvasir.replica.v1.LinkRequest
+	40, // 55: kvasir.replica.v1.ReplicaService.Link:output_type -> kvasir.replica.v1.LinkResponse
+	55, // [55:56] is the sub-list for method output_type
+	54, // [54:55] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_replica_v1_replica_proto_init() }
@@ -4536,7 +4636,7 @@ func file_kvasir_replica_v1_replica_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvasir_replica_v1_replica_proto_rawDesc), len(file_kvasir_replica_v1_replica_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      3,
 			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -1,0 +1,376 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"google.golang.org/grpc/codes"
+
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
+	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node/replica"
+	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
+	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
+	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
+)
+
+// This file finds the expiries of values that were written before the position of a watch (rules 23 and 24).
+
+const (
+	// maxSearchedVnodes is how many vnodes the watches of a node search at once.
+	maxSearchedVnodes = 8
+	// touchedBits is the size of the filter for the keys that are written during a search.
+	touchedBits = 1 << 20
+)
+
+// search runs beside its watch.
+type search struct {
+	*Service
+	origin origin
+	keys   selection
+	// position is that of the watch when the search began. Later writes are left to the watch.
+	position hlc.Timestamp
+	began    time.Time
+	cancel   context.CancelFunc
+	// done is closed when found is complete. Until then the search tries again after each failure.
+	done    chan struct{}
+	failure atomic.Pointer[error]
+	// slow has the nodes that have failed. They are asked last.
+	slow sync.Map
+	mu   sync.Mutex
+	// found is guarded by mu.
+	found *expiryQueue
+	// touched is a Bloom filter of the keys whose changes the watch has passed meanwhile, or nil. touchedAll is set after range tombstones.
+	// Only the watch uses them.
+	touched    []uint64
+	touchedAll bool
+}
+
+// startSearch begins a search for the expiries that the queue may lack, unless one runs.
+func (w *watch) startSearch() {
+	x := w.expiries
+	if x.search != nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(w.stream.Context())
+	s := &search{
+		Service: w.Service, origin: x.origin, keys: w.keys, position: x.seen, began: time.Now(), cancel: cancel, done: make(chan struct{}),
+		found: newExpiryQueue(x.complete, w.expiryRoom),
+	}
+	x.search, x.queue.limit = s, noDeadline
+	w.metrics.searches.Inc()
+	w.running.Go(func() {
+		if s.run(ctx) == nil {
+			close(s.done)
+		}
+	})
+}
+
+// adoptSearch adds the result of a search to the queue, if there is one.
+func (w *watch) adoptSearch() {
+	x := w.expiries
+	s := x.search
+	if s == nil || !isClosed(s.done) {
+		return
+	}
+	s.cancel()
+	x.search, x.took = nil, time.Since(s.began)
+	x.queue.limit = earlier(x.queue.limit, s.found.limit)
+	for _, e := range s.found.heap {
+		e.doubtful = e.doubtful || s.isTouched(e.key)
+		x.queue.add(e)
+	}
+	x.complete = x.queue.limit
+}
+
+func (s *search) touch(key []byte, all bool) {
+	if s.touched == nil {
+		s.touched = make([]uint64, touchedBits/64)
+	}
+	bit := xxhash.Sum64(key) % touchedBits
+	s.touched[bit/64] |= 1 << (bit % 64)
+	s.touchedAll = s.touchedAll || all
+}
+
+func (s *search) isTouched(key string) bool {
+	bit := xxhash.Sum64String(key) % touchedBits
+	return s.touchedAll || (s.touched != nil && s.touched[bit/64]&(1<<(bit%64)) != 0)
+}
+
+// stalled returns why the search does not advance, or "".
+func (s *search) stalled() string {
+	if err := s.failure.Load(); err != nil {
+		return "cannot search for expiries: " + kverror.AsError(*err).Message
+	}
+	return ""
+}
+
+// retry repeats something until it succeeds, or ctx ends.
+func (s *search) retry(ctx context.Context, do func(*topology.Topology, *topology.Namespace) error) error {
+	for {
+		t, ns, err := s.logOf(s.origin)
+		if err == nil {
+			err = do(t, ns)
+		}
+		if err == nil {
+			s.failure.Store(nil)
+			return nil
+		}
+		s.failure.Store(&err)
+		if !chans.Await(ctx, time.After(retryBackoff)) {
+			return ctx.Err()
+		}
+	}
+}
+
+// logOf returns the namespace of a log, or errReplaced.
+func (s *Service) logOf(o origin) (*topology.Topology, *topology.Namespace, error) {
+	t := s.cfg.Fence.Topology()
+	ns := t.NamespaceByID(uint32(o.namespace))
+	if ns == nil || originOf(t, ns) != o {
+		return nil, nil, errReplaced
+	}
+	return t, ns, nil
+}
+
+// run returns nil when the search is complete, or else the error of ctx.
+func (s *search) run(ctx context.Context) error {
+	var vnodes []uint32
+	majority := 0
+	err := s.retry(ctx, func(t *topology.Topology, ns *topology.Namespace) error {
+		vnodes, majority = s.keys.vnodes(t, ns), quorum.Majority.Need(ns.N)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	err = each(ctx, slices.Values(vnodes), func(ctx context.Context, v uint32) error {
+		return s.retry(ctx, func(t *topology.Topology, ns *topology.Namespace) error { return s.searchVnode(ctx, t, ns, v) })
+	})
+	if err != nil {
+		return err
+	}
+	for _, e := range s.found.heap {
+		e.doubtful = e.votes.Len() < majority
+	}
+	// Replicas may get recent writes out of order, and the head of a partition may have replaced a row before anybody stored it.
+	after := changelog.Before(min(s.position, s.found.from.time()), changelog.LookBack)
+	return s.retry(ctx, func(_ *topology.Topology, ns *topology.Namespace) error {
+		_, err := s.readLog(ctx, s.origin, ns, s.keys, after, min(s.position, s.found.limit.time()), func(c *change) {
+			if c.at <= s.position && !mutant.On("expiry-without-look-back") {
+				s.found.apply(c, ns.HasHeads())
+			}
+		})
+		return err
+	})
+}
+
+// searchVnode searches a cover of a vnode, and a majority if it can.
+func (s *search) searchVnode(ctx context.Context, t *topology.Topology, ns *topology.Namespace, vnode uint32) (failures error) {
+	select {
+	case s.searchSlots <- struct{}{}:
+		defer func() { <-s.searchSlots }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := s.cfg.FlushHeads(ctx, ns, vnode); err != nil {
+		return err
+	}
+	slots, cover := t.Slots(vnode, ns.N), ns.Cover()
+	var first, last []int
+	for i := range slots {
+		slot := (i + int(vnode)) % len(slots)
+		node := slots[slot].Read
+		if _, slow := s.slow.Load(node); slow && s.cfg.Peers.Alive(node) {
+			last = append(last, slot)
+		} else if node != 0 && s.cfg.Peers.Alive(node) {
+			first = append(first, slot)
+		}
+	}
+	var searched quorum.Set
+	for _, slot := range append(first, last...) {
+		if cover.MetBy(searched) && searched.Len() >= quorum.Majority.Need(ns.N) {
+			break
+		}
+		node := slots[slot].Read
+		if err := s.searchReplica(ctx, t, ns, vnode, slot, node); err != nil {
+			s.slow.Store(node, true)
+			failures = errors.Join(failures, fmt.Errorf("%s: %w", t.NodeName(node), err))
+			continue
+		}
+		searched |= 1 << slot
+	}
+	if !cover.MetBy(searched) {
+		return errors.Join(fmt.Errorf("only %d of the %d replicas of a vnode can be read", searched.Len(), len(slots)), failures)
+	}
+	return nil
+}
+
+// searchReplica reads the stored values of a replica, and then its traces. So it misses none that becomes a trace meanwhile.
+func (s *search) searchReplica(ctx context.Context, t *topology.Topology, ns *topology.Namespace, vnode uint32, slot int, node uint64) error {
+	for _, rows := range []replicav1.Changes_Rows{replicav1.Changes_ROWS_STORED, replicav1.Changes_ROWS_TRACES} {
+		start, after := s.keys.start, s.found.from.time()-1
+		for more := true; more; {
+			s.mu.Lock()
+			until := s.found.limit.time()
+			s.mu.Unlock()
+			res, err := s.call(ctx, t, node, &replicav1.Changes{
+				Namespace: ns.ID, Vnodes: []uint32{vnode}, Start: start, End: ns.Partition.UserEnd(s.keys.end), After: uint64(after), Until: uint64(until),
+				Rows: rows, KeepTraces: true, LimitBytes: pageBytes,
+			})
+			if err == nil {
+				err = s.addFound(ns, slot, res.GetRows())
+			}
+			if err != nil {
+				return err
+			}
+			if rows == replicav1.Changes_ROWS_STORED {
+				start = res.GetNextKey()
+				more = len(start) > 0
+			} else {
+				after = hlc.Timestamp(res.GetCut())
+				more = after != 0
+			}
+		}
+	}
+	return nil
+}
+
+// call sends a call to a node, and waits for the result.
+func (s *Service) call(ctx context.Context, t *topology.Topology, node uint64, op *replicav1.Changes) (*replicav1.ChangesResult, error) {
+	reply, err := replica.Send(s.cfg.Peers, node, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Changes{Changes: op}}, time.Now().Add(logCallTimeout))(ctx)
+	s.refreshTopology(ctx, err, node)
+	return reply.GetChanges(), err
+}
+
+func (s *search) addFound(ns *topology.Namespace, slot int, rows []*replicav1.Row) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, pb := range rows {
+		row, err := changelog.Decode(pb.GetVnode(), hlc.Timestamp(pb.GetTime()), pb.GetKey(), pb.GetContent())
+		if err != nil {
+			return err
+		}
+		if row.Record.Version.Latest() > s.position || ns.Partition.Reserves(row.Key) {
+			continue
+		}
+		e := &expiry{deadline: deadline{row.Record.ExpiresAt, string(row.Key)}, vnode: row.Vnode, version: row.Record.Version, byMembers: row.ByMembers && ns.HasHeads()}
+		if !row.Doubtful {
+			e.votes = 1 << slot
+		}
+		s.found.add(e)
+	}
+	return nil
+}
+
+// keepTraces returns once a cover of each vnode of the watch keeps traces. A watch gives out no token before.
+func (w *watch) keepTraces(ctx context.Context) error {
+	t, ns, err := w.logOf(w.origin)
+	if err != nil {
+		return err
+	}
+	from := newSources(t, ns, w.keys.vnodes(t, ns))
+	type answer struct {
+		*source
+		err error
+	}
+	answers, kept := make(chan answer, len(from.byNode)), map[*source]bool{}
+	for _, s := range from.byNode {
+		w.running.Go(func() {
+			err := errDown
+			if w.cfg.Peers.Alive(s.node) {
+				_, err = w.call(ctx, t, s.node, &replicav1.Changes{Namespace: ns.ID, Vnodes: s.vnodes, After: 1, Until: 1, Close: 1, KeepTraces: true})
+			}
+			answers <- answer{s, err}
+		})
+	}
+	keeps := func(s *source) bool { return kept[s] }
+	for range from.byNode {
+		if a := <-answers; a.err == nil {
+			kept[a.source] = true
+		}
+		if from.everyVnode(keeps, from.isCover) {
+			return nil
+		}
+	}
+	return errCannotBegin(from.stallReason(hlc.Max, keeps, from.isCover))
+}
+
+// readLog visits the ordered changes of some keys after one time, at least up to another. It skips what the logs no longer have, and returns
+// after when it has visited all.
+func (s *Service) readLog(ctx context.Context, o origin, ns *topology.Namespace, keys selection, after, until hlc.Timestamp, visit func(*change)) (hlc.Timestamp, error) {
+	for r := (*reader)(nil); after < until && (r == nil || r.watermark < until); {
+		if r == nil {
+			r = s.newReader(o, ns, keys, position{watermark: after, allRead: after})
+			r.keysOnly = !ns.HasHeads() // range tombstones and lifespans are in values
+		}
+		before := r.watermark
+		b, err := r.next(ctx, time.Now().Add(closeInterval))
+		if gap, lacking := errors.AsType[*gapError](err); lacking {
+			r, after = nil, max(gap.begins, r.watermark)
+			continue
+		}
+		if err != nil {
+			return 0, err
+		}
+		for _, c := range b.ordered {
+			visit(c)
+		}
+		if why := r.stalled(); why != "" && r.watermark == before {
+			return 0, kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%s", why)
+		}
+	}
+	return after, nil
+}
+
+// hasExpired reports whether a value was the record of its key until its expiry. The logs have closed a time that is no earlier.
+func (s *Service) hasExpired(ctx context.Context, o origin, ns *topology.Namespace, e *expiry, closed hlc.Timestamp) (bool, error) {
+	key := []byte(e.key)
+	s.metrics.readFirst.Inc()
+	current, err := s.cfg.Current(ctx, ns, key, kvv1.Fallback_FALLBACK_COMPLETE)
+	switch written := current.Written(); {
+	case err != nil:
+		return false, err
+	case written == e.version && current.Kind == record.Value:
+		return current.ExpiresAt == e.millis, nil
+	case written == e.version: // a lock has found the value expired, but perhaps at another time
+	case current.Kind != 0 && written.Latest() < e.time() && !written.IsZero():
+		return false, nil
+	}
+	return s.logShowsExpiry(ctx, o, ns, e, closed)
+}
+
+// logShowsExpiry is hasExpired for a key that has been written or collected since the expiry.
+func (s *Service) logShowsExpiry(ctx context.Context, o origin, ns *topology.Namespace, e *expiry, closed hlc.Timestamp) (bool, error) {
+	keys := selection{start: []byte(e.key), end: []byte(e.key + "\x00")}
+	shown, cancelled := false, false
+	after, err := s.readLog(ctx, o, ns, keys, e.version.Time-1, max(closed, e.time()), func(c *change) {
+		write := *c
+		if c.moved {
+			write.at = c.version.Latest()
+		}
+		switch {
+		case string(c.Key) != e.key:
+			cancelled = cancelled || (partition.IsTombstonesKey(c.Key) && len(clearedBy(c, []*expiry{e})) > 0)
+		case c.version == e.version && c.expiresAt == e.millis:
+			shown, cancelled = true, cancelled && !ns.Conditional
+		case e.cancelledBy(&write):
+			cancelled = true
+		}
+	})
+	// A round that has failed leaves its record on a minority, and no change.
+	failed := ns.Conditional && !shown && after < e.version.Time
+	return !cancelled && !failed, err
+}
