@@ -2,6 +2,7 @@ package sim_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -158,5 +159,29 @@ func TestRepeatedChangeOfAccessIsAwaited(t *testing.T) {
 			}
 		}
 		w.Reconnect("node3")
+	})
+}
+
+// An application that creates its namespace at each start also starts where an operator has done that, and it may only read and write.
+func TestCreatingANamespaceWithoutThePermission(t *testing.T) {
+	world(t, sim.Config{Seed: 7, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		ctl := w.ControlAs("root", "node1")
+		access(t, ctl, addUser("root"), addUser("bob"))
+		grants(t, ctl, false, "root", topology.Operate, "")
+		grants(t, ctl, false, "bob", topology.Read|topology.Write, "default")
+		if _, err := ctl.UpdateSettings(t.Context(), &adminv1.UpdateSettingsRequest{Values: map[string]string{"access": "on"}}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		c := w.ClientAs("bob")
+		defer c.Close()
+		for name, want := range map[string]error{"default": client.ErrNamespaceExists, "new": client.ErrNotAllowed} {
+			if err := c.CreateNamespace(t.Context(), name, client.NamespaceSettings{}); !errors.Is(err, want) {
+				t.Errorf("creating %s: %v, want %v", name, err, want)
+			}
+		}
+		if err := c.DropNamespace(t.Context(), "default"); !errors.Is(err, client.ErrNotAllowed) {
+			t.Errorf("dropping: %v", err)
+		}
 	})
 }

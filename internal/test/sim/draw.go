@@ -31,6 +31,7 @@ const (
 	Flushes     Feature = "flushes"
 	Fields      Feature = "fields"
 	Shards      Feature = "shards"
+	Tables      Feature = "tables"
 )
 
 // entry is a feature in the draw.
@@ -67,6 +68,7 @@ func entries() []entry {
 		{feature: Flushes, percent: 35},
 		{feature: Fields, percent: 35},
 		{feature: Shards, percent: 35},
+		{feature: Tables, percent: 35},
 	}
 }
 

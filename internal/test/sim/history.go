@@ -113,6 +113,8 @@ type History struct {
 	groups map[string][]porcupine.Operation
 	// wallets has the transactions with scans and conditions on values, by their wallet.
 	wallets map[string][]porcupine.Operation
+	// tables has the writes and lookups of typed tables, by their table.
+	tables map[string][]porcupine.Operation
 	// reported has the values that reports have returned from there, by key.
 	reported map[string][]string
 	// violated is closed at the first violation during the run.

@@ -47,6 +47,7 @@ type linear struct {
 		sync.Mutex
 		histories map[string][]porcupine.Operation // by key
 		groups    map[string][]porcupine.Operation
+		tables    map[string][]porcupine.Operation
 		wallets   map[string][]porcupine.Operation
 		counts    map[string]int
 		// versions has the version of each value that a client was told.
@@ -111,6 +112,9 @@ func (r *run) startLinear() *linear {
 	for i := range walletClients {
 		rng := r.w.stream(fmt.Sprint("wallet", i))
 		l.running.Go(func() { l.useWallets(rng, fmt.Sprint(i)) })
+	}
+	if r.cfg.Has(Tables) {
+		l.startTableClients()
 	}
 	if r.cfg.Has(Snapshots) {
 		rng := r.w.stream("reader of snapshots")

@@ -120,7 +120,8 @@ func (r *Report) Judge(h *History) {
 		}
 	}
 	r.judgeGroups(h)
-	r.judgeWallets(h)
+	r.judgeTransactions(h, walletModel, h.wallets)
+	r.judgeTransactions(h, tableModel, h.tables)
 	r.judgeQueues(h)
 	r.Violations = h.Violations()
 }
@@ -174,4 +175,18 @@ func firstWrong(all []porcupine.Operation) string {
 		return "the end"
 	}
 	return linearModel.DescribeOperation(all[i].Input, all[i].Output)
+}
+
+// judgeTransactions is Judge for histories of transactions, which are given by the name of what they change.
+func (r *Report) judgeTransactions(h *History, model porcupine.Model, histories map[string][]porcupine.Operation) {
+	for _, name := range slices.Sorted(maps.Keys(histories)) {
+		switch porcupine.CheckOperationsTimeout(model, histories[name], linearPatience) {
+		case porcupine.Ok:
+			r.Decided++
+		case porcupine.Unknown:
+			r.Undecided++
+		case porcupine.Illegal:
+			h.violate(invariant.Serializable, "no order of the transactions of %s/%s explains their answers", linearSpace, name)
+		}
+	}
 }

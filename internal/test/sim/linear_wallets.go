@@ -4,16 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/anishathalye/porcupine"
 
 	"github.com/kvasirdb/kvasir/client"
-	"github.com/kvasirdb/kvasir/internal/test/invariant"
 )
 
 // Clients of the library run transactions with scans, increments and conditions on values. A wallet has a range of holds in one partition,
@@ -239,19 +236,5 @@ func (l *linear) noteWallet(w wallet, q walletRequest, began int64, verdict stri
 	l.mu.counts["wallet "+verdict]++
 	if verdict != "failed" {
 		l.mu.wallets[w.name] = append(l.mu.wallets[w.name], op)
-	}
-}
-
-// judgeWallets is Judge for wallets.
-func (r *Report) judgeWallets(h *History) {
-	for _, name := range slices.Sorted(maps.Keys(h.wallets)) {
-		switch porcupine.CheckOperationsTimeout(walletModel, h.wallets[name], linearPatience) {
-		case porcupine.Ok:
-			r.Decided++
-		case porcupine.Unknown:
-			r.Undecided++
-		case porcupine.Illegal:
-			h.violate(invariant.Serializable, "no order of the transactions of %s/%s explains their answers", linearSpace, name)
-		}
 	}
 }

@@ -23,7 +23,7 @@ import (
 type plantedBug struct{ name, what, faults string }
 
 var mutants = slices.Concat(generalBugs, backupBugs, partitionBugs, feedBugs, snapshotBugs, conversionBugs, promotionBugs, evictionBugs,
-	flushBugs, flushedStandbyBugs, flushedBackupBugs, fieldBugs)
+	flushBugs, flushedStandbyBugs, flushedBackupBugs, fieldBugs, tableBugs)
 
 // reachedBy reports whether a seed runs the code that has the bug.
 func (b plantedBug) reachedBy(seed uint64) bool {
@@ -51,6 +51,8 @@ func (b plantedBug) reachedBy(seed uint64) bool {
 		return cfg.Has(sim.Flushes) && cfg.Has(sim.Backups)
 	case slices.Contains(fieldBugs, b):
 		return cfg.Has(sim.Fields)
+	case slices.Contains(tableBugs, b):
+		return cfg.Has(sim.Tables)
 	}
 	return true
 }
@@ -168,6 +170,14 @@ var fieldBugs = []plantedBug{
 var backupBugs = []plantedBug{
 	{"backup-asks-one", "a backup reads one replica of each key", ""},
 	{"backup-is-a-scan", "a backup of a namespace with a feed lacks the changes that were made during its scan", ""},
+}
+
+var tableBugs = []plantedBug{
+	{"old-entry-stays", "a record keeps the entry of its former values in an index", ""},
+	{"duplicate-accepted", "a unique index accepts a second record with the same values", ""},
+	{"outdated-schema-writes", "a program writes to a table although it does not declare one of its indexes", ""},
+	{"building-index-not-maintained", "writes ignore an index until it is ready", ""},
+	{"index-not-filled", "an added index lacks the records that were there before", ""},
 }
 
 var partitionBugs = []plantedBug{

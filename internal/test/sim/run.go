@@ -198,7 +198,7 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 	r.watchers.end()
 	keeper.close()
 	r.history.linear, r.history.groups, r.history.reported = linear.mu.histories, linear.mu.groups, linear.mu.reported
-	r.history.wallets = linear.mu.wallets
+	r.history.wallets, r.history.tables = linear.mu.wallets, linear.mu.tables
 	cancel()
 	watching.Wait()
 	stopObserving()
