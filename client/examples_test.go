@@ -5,6 +5,7 @@ import (
 	"log"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -43,6 +44,32 @@ func TestExamples(t *testing.T) {
 				t.Errorf("%v: %q, want %q", err, out, want)
 			}
 		})
+	}
+}
+
+// A user copies the example into a module that requires Kvasir. Its dependencies are Kvasir's, so the test needs no download.
+func TestPaymentsAsAModuleOfItsOwn(t *testing.T) {
+	slow.Long(t)
+	dir := t.TempDir()
+	if err := os.CopyFS(dir, os.DirFS("examples/payments")); err != nil {
+		t.Fatal(err)
+	}
+	checkout, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const kvasir = "github.com/kvasirdb/kvasir"
+	for _, words := range [][]string{
+		{"cp", checkout + "/go.mod", checkout + "/go.sum", "."},
+		{"go", "mod", "edit", "-module=example.com/payments", "-require=" + kvasir + "@v0.0.0", "-replace=" + kvasir + "=" + checkout},
+		{"go", "build", "."},
+		{"go", "test", "."},
+	} {
+		cmd := exec.Command(words[0], words[1:]...)
+		cmd.Dir = dir
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", cmd, err, out)
+		}
 	}
 }
 

@@ -66,11 +66,13 @@ var pureOutsideCore = []string{"control/clusterstate", "control/placement", "nod
 // unreachable are packages that a package must not depend on, directly or indirectly.
 var unreachable = map[string][]string{
 	// Programs that use the client library get no paths on their HTTP servers, metrics or profiles from it. gRPC links net/http itself.
-	module + "/client":                {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", module + "/internal/transport/admin", module + "/internal/control/clusterstate"},
-	module + "/internal/redis/engine": {module + "/client", module + "/internal/transport/kverror"},
-	module + "/cmd/kvnode":            {module + "/internal/cli/terminal", "github.com/hashicorp/raft"},
-	module + "/cmd/kvorch":            {module + "/internal/cli/terminal", module + "/internal/node/storage"},
-	module + "/cmd/kvctl":             {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
+	module + "/client": {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist", "github.com/prometheus/client_golang/prometheus", "net/http/pprof", "expvar", "go.opentelemetry.io/otel", module + "/internal/transport/admin", module + "/internal/control/clusterstate"},
+	// The example uses every package of the library, but package kvasirtest only in its tests.
+	module + "/client/examples/payments": {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", module + "/internal/node"},
+	module + "/internal/redis/engine":    {module + "/client", module + "/internal/transport/kverror"},
+	module + "/cmd/kvnode":               {module + "/internal/cli/terminal", "github.com/hashicorp/raft"},
+	module + "/cmd/kvorch":               {module + "/internal/cli/terminal", module + "/internal/node/storage"},
+	module + "/cmd/kvctl":                {"github.com/cockroachdb/pebble/v2", "github.com/hashicorp/raft", "github.com/hashicorp/memberlist"},
 }
 
 type pkg struct {
