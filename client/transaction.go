@@ -108,9 +108,10 @@ func (tx *Transaction) finish(ctx context.Context, failure error, opts []CallOpt
 	return cmp.Or(tx.Validate(ctx), err)
 }
 
-// operations returns the writes, with what was read as conditions. The first key has most work, so it is one that is written.
-func (tx *Transaction) operations() (ops []Operation) {
-	var checks []Operation
+// operations returns the writes, with what was read as conditions. The first key has most work, so it is one that is written. Its lock also
+// ends a round before the others. So it is an increment without a condition if there is one: many transactions may wait for that key.
+func (tx *Transaction) operations() []Operation {
+	var shared, others, checks []Operation
 	for _, key := range tx.keys {
 		op, writes := tx.writes[key]
 		if v, read := tx.reads[key]; read {
@@ -118,14 +119,17 @@ func (tx *Transaction) operations() (ops []Operation) {
 		} else if bounds, isBounded := tx.bounds[key]; isBounded {
 			op.If = IfBetween(bounds.Least, bounds.Most)
 		}
-		if op.Key = []byte(key); writes {
-			ops = append(ops, op)
-		} else {
-			op.Check = true
+		op.Key, op.Check = []byte(key), !writes
+		switch {
+		case op.Check:
 			checks = append(checks, op)
+		case op.Increment && op.If == nil:
+			shared = append(shared, op)
+		default:
+			others = append(others, op)
 		}
 	}
-	return slices.Concat(ops, checks, tx.rangeChecks())
+	return slices.Concat(shared, others, checks, tx.rangeChecks())
 }
 
 // ifAsRead is the condition that a key is as a read has found it.

@@ -84,8 +84,8 @@ func (k kvasirBank) transact(ctx context.Context, p payment, move func(tx *clien
 
 func (k kvasirBank) payUnchecked(ctx context.Context, p payment) (int, error) {
 	return k.transact(ctx, p, func(tx *client.Transaction, from, to []byte) error {
+		tx.Increment(to, p.amount) // so the merchant's key is the first of the commit, as in payChecked
 		tx.Increment(from, -p.amount)
-		tx.Increment(to, p.amount)
 		return nil
 	})
 }
