@@ -329,6 +329,25 @@ func TestHandOver(t *testing.T) {
 	})
 }
 
+// The election that Abdicate asks for may fail. The followers then have to hold one of their own, which they refuse while they hear a leader.
+func TestAbdicationEndsTheTermAlthoughTheSuccessorFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 7, Config{})
+		defer c.stop()
+		c.mustPropose(1, 1)
+		old := c.server(c.leader())
+		term := old.Status().Term
+		if err := old.Abdicate(Server{Name: "gone", Address: "gone:1"}); err == nil {
+			t.Fatal("a server that does not exist has begun an election")
+		}
+		time.Sleep(5 * time.Second)
+		c.mustPropose(2, 2)
+		if now := c.server(c.leader()).Status().Term; now == term {
+			t.Errorf("the leader is still that of term %d", term)
+		}
+	})
+}
+
 // A leader that nobody can follow goes on.
 func TestHandOverToNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

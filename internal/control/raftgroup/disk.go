@@ -81,7 +81,11 @@ func (b *electionBackoff) apply(server *raft.Raft, cfg Config) {
 
 // Abdicate has another server begin an election at once, which the others do not refuse because of this leader. Unlike HandOver, it needs
 // neither the disk of this server nor the library's main loop, which may be waiting for that disk. It does not wait for the result.
+//
+// From now on, this server sends the others nothing in its term. The election may fail, and the library sends heartbeats until its main loop
+// has stepped down. The followers that hear those would refuse every further election, for as long as the disk hangs.
 func (r *Raft) Abdicate(to Server) error {
+	r.transport.abdicated.Store(r.raft.Load().CurrentTerm())
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 	return r.transport.TimeoutNow(raft.ServerID(to.Name), raft.ServerAddress(to.Address), &raft.TimeoutNowRequest{RPCHeader: header}, &raft.TimeoutNowResponse{})
 }

@@ -21,7 +21,7 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 		return (<-p.Consumer()).Error()
 	})
 	if err == nil {
-		return &pipeline{p, t.pipelineTimeout}, nil
+		return &pipeline{p, t}, nil
 	}
 	if p != nil {
 		_ = p.Close() // it returns no error
@@ -38,12 +38,15 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 // another one.
 type pipeline struct {
 	raft.AppendPipeline
-	acceptTimeout time.Duration
+	transport *transport
 }
 
 // AppendEntries implements raft.AppendPipeline.
 func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	hung := time.AfterFunc(p.acceptTimeout, func() { _ = p.Close() }) // it returns no error
+	if err := p.transport.checkTerm(req.Term); err != nil {
+		return nil, err
+	}
+	hung := time.AfterFunc(p.transport.pipelineTimeout, func() { _ = p.Close() }) // it returns no error
 	defer hung.Stop()
 	return p.AppendPipeline.AppendEntries(req, resp)
 }

@@ -14,9 +14,9 @@ import (
 func TestAPipelineThatNobodyReads(t *testing.T) {
 	net := newNetwork()
 	open := func(at string) *transport {
-		tr := &transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		tr := &transport{NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Logger: hclog.NewNullLogger(), Stream: net.listen(at), MaxPool: 1, Timeout: time.Second,
-		}), newAddressBook(Config{}), 50 * time.Millisecond, nil, nil}
+		}), book: newAddressBook(Config{}), pipelineTimeout: 50 * time.Millisecond}
 		t.Cleanup(func() {
 			tr.CloseStreams()
 			tr.Close()

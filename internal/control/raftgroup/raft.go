@@ -138,12 +138,12 @@ func start(cfg Config, s *store, sm StateMachine) (*Raft, error) {
 		closed:   make(chan struct{}),
 		leads:    make(chan bool, 1),
 	}
-	r.transport = &transport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+	r.transport = &transport{NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Logger:  logger,
 		Stream:  r.streams,
 		MaxPool: maxConns,
 		Timeout: rpcTimeout,
-	}), newAddressBook(cfg), 3 * rpcTimeout, r.leadsIn, r.campaignsIn}
+	}), book: newAddressBook(cfg), pipelineTimeout: 3 * rpcTimeout, leads: r.leadsIn, campaigns: r.campaignsIn}
 	r.disk.Store(&slowness.State{})
 	admission := newAdmission(r, cfg)
 	if found.empty && admission.founds() { // there is no other server

@@ -1,7 +1,9 @@
 package raftgroup
 
 import (
+	"errors"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -18,6 +20,18 @@ type transport struct {
 	leads func(term uint64, follower Server) bool
 	// campaigns reports whether this server is a candidate in a term, and is not stopping.
 	campaigns func(term uint64) bool
+	// abdicated is the last term in which this server has given up the lead, or 0.
+	abdicated atomic.Uint64
+}
+
+var errAbdicated = errors.New("this server has given up the lead")
+
+// checkTerm refuses the requests of a term in which this server has given up the lead: see Raft.Abdicate.
+func (t *transport) checkTerm(term uint64) error {
+	if term != 0 && term == t.abdicated.Load() {
+		return errAbdicated
+	}
+	return nil
 }
 
 // RequestVote implements raft.Transport. It asks again after a timeout, which the library does not. A server with a slow disk may need
@@ -44,6 +58,9 @@ func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, req 
 
 // AppendEntries implements raft.Transport.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if err := t.checkTerm(req.Term); err != nil {
+		return err
+	}
 	err := t.book.call(id, target, &resp.RPCHeader, func(at raft.ServerAddress) error { return t.NetworkTransport.AppendEntries(id, at, req, resp) })
 	if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; err != nil && !heartbeat {
 		t.awaitReturn(id, target, req.RPCHeader, req.Term)
