@@ -182,7 +182,6 @@ var tableBugs = []plantedBug{
 
 var partitionBugs = []plantedBug{
 	{"phantom-ignored", "a transaction commits although a key has appeared in a range that it has scanned", ""},
-	{"guard-locked-at-once", "a transaction checks its ranges before it has locked its other keys", ""},
 	{"scans-not-validated", "the scans and the gets of a transaction show different moments", ""},
 	{"head-not-overlaid", "a read of a partition ignores the rows in its head", ""},
 	{"rows-of-one-replica", "stored rows are read from one replica", ""},
@@ -271,6 +270,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"forgotten-undecided", "a transaction counts as forgotten by the promise of one replica", "caspaxos", "TestForgottenWithoutARecord"},
 	{"lock-collected", "a dead record is removed with its lock or mark", "record", "TestLockedRecordsLast"},
 	{"range-ignores-locks", "a scanned range counts as unchanged although another transaction has locked a key in it", "txn", "TestRangesModel"},
+	{"guard-locked-at-once", "a transaction checks its ranges before it has locked its other keys", "coordinator", "TestRangesAreCheckedAfterAllOtherLocks"},
 	{"guard-votes-again", "a repeated lock checks the ranges of a transaction that has committed", "txn", "TestRangesModel"},
 	{"forgotten-taken-for-refused", "a transaction that a key has forgotten counts as refused", "txn", "TestFates"},
 	{"first-key-not-read-again", "the locked key is read again instead of the first one", "txn", "TestFates"},
