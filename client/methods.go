@@ -19,6 +19,7 @@ const (
 	withShare
 	withFrom // From, FromTime
 	withUntil
+	withExpiries
 	withSnapshot // At
 	withW        // a W above that of the namespace
 )
@@ -31,7 +32,7 @@ const (
 	ofRounds   = ofKeys | withCondition // a Paxos round waits for a majority
 	ofRanges   = withW
 	ofMirrors  = withW | withShare | withFrom // a mirror begins with all records, wherever the caller has stopped
-	ofWatching = ofMirrors | withUntil
+	ofWatching = ofMirrors | withUntil | withExpiries
 )
 
 // checkOptions returns an error for an option that a method lacks the ability for.
@@ -52,6 +53,8 @@ func (c *Client) checkOptions(method string, can optionSet, cc *callConfig) erro
 		return invalid("from", "%s cannot have the options From and FromTime: only Watch reads earlier changes, and ScanPage continues a scan", method)
 	case lacks(withUntil) && !w.Until.IsZero():
 		return invalid("until", "%s cannot have the option Until, which ends a Watch: for a value that expires, use ExpiresAt", method)
+	case lacks(withExpiries) && w.Expiries:
+		return invalid("expiries", "%s cannot have the option Expiries: only Watch delivers them", method)
 	case lacks(withSnapshot) && cc.Snapshot != 0:
 		return invalid("snapshot", "%s cannot have the option At: only gets, scans and reports read a snapshot", method)
 	case cc.Snapshot != 0 && (cc.NoSnapshot || cc.Replica != "" || cc.MinVersion != nil):

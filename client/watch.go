@@ -216,6 +216,9 @@ func (w *watch) run(ctx context.Context) error {
 		if pause == maxBackoff { // the nodes that count as healthy may be out of reach
 			address = addresses[turn%len(addresses)]
 		}
+		if w.ExpiriesOnce != nil && c.view.Load().topology.Version < topology.VersionExpiries { // other nodes may be too old
+			address = cmp.Or(c.cfg.Own.Address, address)
+		}
 		heard, err := w.stream(ctx, address)
 		switch {
 		case err == errWatchEnded:
@@ -341,7 +344,7 @@ func (w *watch) stream(ctx context.Context, address string) (heard bool, _ error
 func (w *watch) wantsExpiries() bool {
 	select {
 	case <-w.ExpiriesOnce:
-		return w.client.view.Load().topology.Version >= topology.VersionExpiries
+		return true
 	default:
 		return w.Expiries
 	}
@@ -352,9 +355,7 @@ func (w *watch) cancelForExpiries(ctx context.Context, cancel func()) {
 	select {
 	case <-ctx.Done():
 	case <-w.ExpiriesOnce:
-		if w.wantsExpiries() {
-			cancel()
-		}
+		cancel()
 	}
 }
 

@@ -3,6 +3,7 @@ package feed
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -75,6 +76,9 @@ func (w *watch) beginExpiries(after hlc.Timestamp) error {
 // restartExpiries makes the watch deliver the expiries from a deadline on, while its ordered stream continues after some time.
 func (w *watch) restartExpiries(from deadline, position hlc.Timestamp) error {
 	w.endExpiries()
+	if w.doubtful == nil {
+		w.doubtful = map[*kvv1.Change]*expiry{}
+	}
 	w.countExpiryWatches(w.origin, 1)
 	w.expiries = &expiries{
 		origin: w.origin, queue: newExpiryQueue(deadline{}, w.expiryRoom), complete: from, seen: min(position, from.time()-1), began: position,
@@ -83,7 +87,7 @@ func (w *watch) restartExpiries(from deadline, position hlc.Timestamp) error {
 	if !w.inOrder { // it must not wait for replicas
 		return nil
 	}
-	return w.await(func(ctx context.Context) error { return w.keepTraces(ctx) })
+	return w.await(w.keepTraces)
 }
 
 func (w *watch) endExpiries() {
@@ -191,7 +195,7 @@ func (w *watch) addExpiry(e *expiry, place hlc.Timestamp) {
 		ExpiresAtMs: uint64(w.cfg.Clock.ForClients(e.millis)), Timestamp: uint64(at), TimeMs: uint64(w.cfg.Clock.ForClients(at.Millis())),
 	}
 	if e.doubtful && !mutant.On("expiry-unverified") {
-		w.doubtful = append(w.doubtful, doubtfulExpiry{e, pb})
+		w.doubtful[pb] = e
 	}
 	w.changes = append(w.changes, pb)
 }
@@ -215,12 +219,6 @@ func (w *watch) expireBeforeList() error {
 	return w.send(&kvv1.WatchResponse{})
 }
 
-// doubtfulExpiry is an unsent change that has to be verified.
-type doubtfulExpiry struct {
-	*expiry
-	change *kvv1.Change
-}
-
 // verifyExpiries removes those unsent expiries that turn out to be false.
 func (w *watch) verifyExpiries() error {
 	if len(w.doubtful) == 0 || w.expiryErr != nil {
@@ -231,19 +229,20 @@ func (w *watch) verifyExpiries() error {
 		return err
 	}
 	err = w.await(func(ctx context.Context) error {
-		return each(ctx, slices.Values(w.doubtful), func(ctx context.Context, d doubtfulExpiry) (err error) {
-			d.change.Expired, err = w.hasExpired(ctx, w.origin, ns, d.expiry, w.expiries.seen)
+		return each(ctx, maps.Values(w.doubtful), func(ctx context.Context, e *expiry) error {
+			expired, err := w.hasExpired(ctx, w.origin, ns, e, w.expiries.seen)
+			e.doubtful = !expired
 			return err
 		})
 	})
 	if err != nil {
 		return err
 	}
-	refuted := map[*kvv1.Change]bool{}
-	for _, d := range w.doubtful {
-		refuted[d.change] = !d.change.Expired
-	}
-	w.changes, w.doubtful = slices.DeleteFunc(w.changes, func(pb *kvv1.Change) bool { return refuted[pb] }), nil
+	w.changes = slices.DeleteFunc(w.changes, func(pb *kvv1.Change) bool {
+		e := w.doubtful[pb]
+		delete(w.doubtful, pb)
+		return e != nil && e.doubtful
+	})
 	return nil
 }
 

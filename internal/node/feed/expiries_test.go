@@ -13,6 +13,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
@@ -312,5 +313,60 @@ func TestExpiriesOfSomeKeysUntilATime(t *testing.T) {
 		if c.must(s.err); !slices.Equal(s.told, []string{"a/1 expired"}) {
 			t.Errorf("told %q", s.told)
 		}
+	})
+}
+
+func TestExpiriesDuringAnUpgrade(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		older := *c.state.Topology
+		older.Version, older.Epoch = topology.MinVersion, older.Epoch+1
+		for _, n := range c.nodes {
+			n.fence.Advance(&older)
+		}
+		c.putFor(30*time.Second, "k")
+		time.Sleep(20 * time.Second)
+		c.watch(&kvv1.WatchRequest{Expiries: true}).fails(kverror.ReasonOlderSoftware)
+		c.watch(&kvv1.WatchRequest{Expiries: true, UnorderedExpiries: true}).want(12*time.Second, "k expired")
+		if c.nodes[1].store.Logs.Of(1).KeepsTraces() {
+			t.Error("a log keeps traces, which the previous release cannot read")
+		}
+	})
+}
+
+// Only the replica that has missed the deletion still has its log.
+func TestNoFalseExpiryBeyondTheLogs(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.putFor(20*time.Second, "k")
+		token := c.expiriesToken()
+		c.cut(3)
+		c.put("k", "")
+		time.Sleep(20 * time.Second)
+		c.cut()
+		c.put("k", "2")
+		time.Sleep(25 * time.Second)
+		for _, id := range []uint64{1, 2} {
+			c.must(c.nodes[id].store.Logs.Of(1).Trim(hlc.At(time.Now().Add(-10 * time.Second).UnixMilli())))
+		}
+		c.cut(2)
+		time.AfterFunc(3*time.Second, func() { c.cut() })
+		if told := c.told(&kvv1.WatchRequest{Expiries: true, Token: token, FromStart: true}); told != "[ k=2 ]" {
+			c.Errorf("told %q", told)
+		}
+	})
+}
+
+// The verification reads the log from the write on. The logs that answer begin at different times, and the third one might begin earlier.
+func TestAnExpiryIsVerifiedWithUnequalLogs(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.cut(3)
+		c.putFor(40*time.Second, "k")
+		time.Sleep(30 * time.Second)
+		c.cut()
+		token := c.expiriesToken()
+		c.must(c.nodes[2].store.Logs.Of(1).Trim(hlc.At(time.Now().Add(-5 * time.Second).UnixMilli())))
+		time.Sleep(10 * time.Second)
+		c.put("k", "2")
+		c.cut(1)
+		c.resume(token).want(settle, "k expired k=2")
 	})
 }

@@ -150,6 +150,9 @@ func (s *search) run(ctx context.Context) error {
 	var vnodes []uint32
 	majority := 0
 	err := s.retry(ctx, func(t *topology.Topology, ns *topology.Namespace) error {
+		if t.Version < topology.VersionExpiries {
+			return s.scan(ctx, t, ns)
+		}
 		vnodes, majority = s.keys.vnodes(t, ns), quorum.Majority.Need(ns.N)
 		return nil
 	})
@@ -166,15 +169,38 @@ func (s *search) run(ctx context.Context) error {
 		e.doubtful = e.votes.Len() < majority
 	}
 	// Replicas may get recent writes out of order, and the head of a partition may have replaced a row before anybody stored it.
-	after := changelog.Before(min(s.position, s.found.from.time()), changelog.LookBack)
+	needed := min(s.position, s.found.from.time()-1)
+	span := logSpan{origin: s.origin, keys: s.keys, after: changelog.Before(needed, changelog.LookBack), needed: needed, until: min(s.position, s.found.limit.time())}
 	return s.retry(ctx, func(_ *topology.Topology, ns *topology.Namespace) error {
-		_, err := s.readLog(ctx, s.origin, ns, s.keys, after, min(s.position, s.found.limit.time()), func(c *change) {
+		begins, err := s.readLog(ctx, ns, span, func(c *change) {
 			if c.at <= s.position && !mutant.On("expiry-without-look-back") {
 				s.found.apply(c, ns.HasHeads())
 			}
 		})
+		for _, e := range s.found.heap {
+			e.doubtful = e.doubtful || e.time() <= begins
+		}
 		return err
 	})
+}
+
+// scan takes the place of the search during an upgrade, for the events of Redis. It misses the values that have expired already.
+func (s *search) scan(ctx context.Context, t *topology.Topology, ns *topology.Namespace) error {
+	for req := (&kvv1.ScanRequest{Namespace: ns.Name, KeysOnly: true}); ; {
+		short, cancel := context.WithTimeout(ctx, logCallTimeout)
+		page, err := s.cfg.Scan(short, req)
+		cancel()
+		for _, rec := range page.GetRecords() {
+			key, v := rec.GetKey(), rec.GetVersion()
+			version := record.Version{Time: hlc.Timestamp(v.GetTimestamp()), Incarnation: v.GetIncarnation(), Changed: int64(v.GetChangedMs())}
+			if vnode := t.VnodeOf(ns, key); s.keys.has(vnode, key) && version.Latest() <= s.position {
+				s.found.add(&expiry{deadline: deadline{s.cfg.Clock.FromClients(int64(rec.GetExpiresAtMs())), string(key)}, vnode: vnode, version: version})
+			}
+		}
+		if req.ResumeToken = page.GetResumeToken(); len(req.ResumeToken) == 0 {
+			return err
+		}
+	}
 }
 
 // searchVnode searches a cover of a vnode, and a majority if it can.
@@ -199,18 +225,23 @@ func (s *search) searchVnode(ctx context.Context, t *topology.Topology, ns *topo
 			first = append(first, slot)
 		}
 	}
-	var searched quorum.Set
+	// A log that is too short may lack traces. If no cover of longer ones is left, the watch sends a list.
+	var searched, long quorum.Set
 	for _, slot := range append(first, last...) {
-		if cover.MetBy(searched) && searched.Len() >= quorum.Majority.Need(ns.N) {
+		if cover.MetBy(long) && searched.Len() >= quorum.Majority.Need(ns.N) {
 			break
 		}
 		node := slots[slot].Read
-		if err := s.searchReplica(ctx, t, ns, vnode, slot, node); err != nil {
+		begins, err := s.searchReplica(ctx, t, ns, vnode, slot, node)
+		if err != nil {
 			s.slow.Store(node, true)
 			failures = errors.Join(failures, fmt.Errorf("%s: %w", t.NodeName(node), err))
 			continue
 		}
 		searched |= 1 << slot
+		if begins < s.found.from.time() {
+			long |= 1 << slot
+		}
 	}
 	if !cover.MetBy(searched) {
 		return errors.Join(fmt.Errorf("only %d of the %d replicas of a vnode can be read", searched.Len(), len(slots)), failures)
@@ -218,8 +249,9 @@ func (s *search) searchVnode(ctx context.Context, t *topology.Topology, ns *topo
 	return nil
 }
 
-// searchReplica reads the stored values of a replica, and then its traces. So it misses none that becomes a trace meanwhile.
-func (s *search) searchReplica(ctx context.Context, t *topology.Topology, ns *topology.Namespace, vnode uint32, slot int, node uint64) error {
+// searchReplica reads the stored values of a replica, and then its traces. So it misses none that becomes a trace meanwhile. It returns
+// when the log begins.
+func (s *search) searchReplica(ctx context.Context, t *topology.Topology, ns *topology.Namespace, vnode uint32, slot int, node uint64) (begins hlc.Timestamp, _ error) {
 	for _, rows := range []replicav1.Changes_Rows{replicav1.Changes_ROWS_STORED, replicav1.Changes_ROWS_TRACES} {
 		start, after := s.keys.start, s.found.from.time()-1
 		for more := true; more; {
@@ -234,7 +266,10 @@ func (s *search) searchReplica(ctx context.Context, t *topology.Topology, ns *to
 				err = s.addFound(ns, slot, res.GetRows())
 			}
 			if err != nil {
-				return err
+				return 0, err
+			}
+			for _, b := range res.GetBegins() {
+				begins = max(begins, hlc.Timestamp(b))
 			}
 			if rows == replicav1.Changes_ROWS_STORED {
 				start = res.GetNextKey()
@@ -245,7 +280,7 @@ func (s *search) searchReplica(ctx context.Context, t *topology.Topology, ns *to
 			}
 		}
 	}
-	return nil
+	return begins, nil
 }
 
 // call sends a call to a node, and waits for the result.
@@ -284,23 +319,22 @@ func (w *watch) keepTraces(ctx context.Context) error {
 	from := newSources(t, ns, w.keys.vnodes(t, ns))
 	type answer struct {
 		*source
-		err error
+		keeps bool
 	}
 	answers, kept := make(chan answer, len(from.byNode)), map[*source]bool{}
 	for _, s := range from.byNode {
 		w.running.Go(func() {
-			err := errDown
-			if w.cfg.Peers.Alive(s.node) {
-				_, err = w.call(ctx, t, s.node, &replicav1.Changes{Namespace: ns.ID, Vnodes: s.vnodes, After: 1, Until: 1, Close: 1, KeepTraces: true})
+			var res *replicav1.ChangesResult
+			if w.cfg.Peers.Alive(s.node) { // a failure counts as a node that is down
+				res, _ = w.call(ctx, t, s.node, &replicav1.Changes{Namespace: ns.ID, Vnodes: s.vnodes, After: 1, Until: 1, Close: 1, KeepTraces: true})
 			}
-			answers <- answer{s, err}
+			answers <- answer{s, res.GetKeepsTraces()}
 		})
 	}
 	keeps := func(s *source) bool { return kept[s] }
 	for range from.byNode {
-		if a := <-answers; a.err == nil {
-			kept[a.source] = true
-		}
+		a := <-answers
+		kept[a.source] = a.keeps
 		if from.everyVnode(keeps, from.isCover) {
 			return nil
 		}
@@ -308,12 +342,21 @@ func (w *watch) keepTraces(ctx context.Context) error {
 	return errCannotBegin(from.stallReason(hlc.Max, keeps, from.isCover))
 }
 
-// readLog visits the ordered changes of some keys after one time, at least up to another. It skips what the logs no longer have, and returns
-// after when it has visited all.
-func (s *Service) readLog(ctx context.Context, o origin, ns *topology.Namespace, keys selection, after, until hlc.Timestamp, visit func(*change)) (hlc.Timestamp, error) {
-	for r := (*reader)(nil); after < until && (r == nil || r.watermark < until); {
+// logSpan is a part of the ordered stream of some keys: that after one time, and at least up to another.
+type logSpan struct {
+	origin       origin
+	keys         selection
+	after, until hlc.Timestamp
+	// The changes up to needed are not worth waiting for a replica that is down.
+	needed hlc.Timestamp
+}
+
+// readLog visits the changes of a span. It skips what the logs no longer have, and returns after when it has visited all.
+func (s *Service) readLog(ctx context.Context, ns *topology.Namespace, span logSpan, visit func(*change)) (after hlc.Timestamp, _ error) {
+	after = span.after
+	for r := (*reader)(nil); after < span.until && (r == nil || r.watermark < span.until); {
 		if r == nil {
-			r = s.newReader(o, ns, keys, position{watermark: after, allRead: after})
+			r = s.newReader(span.origin, ns, span.keys, position{watermark: after, allRead: after})
 			r.keysOnly = !ns.HasHeads() // range tombstones and lifespans are in values
 		}
 		before := r.watermark
@@ -328,7 +371,12 @@ func (s *Service) readLog(ctx context.Context, o origin, ns *topology.Namespace,
 		for _, c := range b.ordered {
 			visit(c)
 		}
-		if why := r.stalled(); why != "" && r.watermark == before {
+		if r.watermark > before {
+			continue
+		}
+		if begins := min(r.latestBeginning(), span.needed); begins > r.watermark && !r.allResponsive(r.drainedAt) {
+			r, after = nil, begins
+		} else if why := r.stalled(); why != "" {
 			return 0, kverror.Errorf(codes.Unavailable, kverror.ReasonNotEnoughReplicas, "%s", why)
 		}
 	}
@@ -355,8 +403,9 @@ func (s *Service) hasExpired(ctx context.Context, o origin, ns *topology.Namespa
 // logShowsExpiry is hasExpired for a key that has been written or collected since the expiry.
 func (s *Service) logShowsExpiry(ctx context.Context, o origin, ns *topology.Namespace, e *expiry, closed hlc.Timestamp) (bool, error) {
 	keys := selection{start: []byte(e.key), end: []byte(e.key + "\x00")}
+	span := logSpan{origin: o, keys: keys, after: min(e.version.Time, e.time()) - 1, needed: e.time() - 1, until: max(closed, e.time())}
 	shown, cancelled := false, false
-	after, err := s.readLog(ctx, o, ns, keys, e.version.Time-1, max(closed, e.time()), func(c *change) {
+	after, err := s.readLog(ctx, ns, span, func(c *change) {
 		write := *c
 		if c.moved {
 			write.at = c.version.Latest()
@@ -372,5 +421,6 @@ func (s *Service) logShowsExpiry(ctx context.Context, o origin, ns *topology.Nam
 	})
 	// A round that has failed leaves its record on a minority, and no change.
 	failed := ns.Conditional && !shown && after < e.version.Time
-	return !cancelled && !failed, err
+	// Beyond the reach of the logs, the watch promises no expiries, but still no false ones.
+	return !cancelled && !failed && after < e.time(), err
 }

@@ -162,6 +162,16 @@ func (s *sources) coveredFrom(enough func(quorum.Set) bool) (latest hlc.Timestam
 	return latest
 }
 
+// latestBeginning returns the time after which all logs that have answered have all rows.
+func (s *sources) latestBeginning() (latest hlc.Timestamp) {
+	for _, slots := range s.slots {
+		for _, slot := range slots {
+			latest = max(latest, slot.begins())
+		}
+	}
+	return latest
+}
+
 // slowNodeTimeout is how long the watermark waits for a node that is not needed.
 const slowNodeTimeout = 2 * time.Second
 

@@ -58,7 +58,8 @@ type watch struct {
 	// expiries is nil unless the watch delivers them. expiryErr is why it cannot, which the next send returns.
 	expiries  *expiries
 	expiryErr error
-	doubtful  []doubtfulExpiry
+	// doubtful has the unsent expiries that have to be verified.
+	doubtful map[*kvv1.Change]*expiry
 	sender
 	status struct {
 		sync.Mutex
@@ -224,7 +225,7 @@ func (w *watch) begin(ctx context.Context) error {
 	}
 	w.owner = ownerOf(t, w.namespace, w.req)
 	w.setOrigin(t, ns)
-	if w.req.GetExpiries() {
+	if w.req.GetExpiries() && w.inOrder {
 		if err := t.NeedVersion(topology.VersionExpiries, "a watch of expiries"); err != nil {
 			return kverror.AsError(err)
 		}

@@ -150,7 +150,7 @@ func (f *frame) changes(c *replicav1.Call, op *replicav1.Changes) (*replicav1.Re
 			return nil, err
 		}
 	}
-	if op.GetKeepTraces() {
+	if op.GetKeepTraces() && f.topology.Version >= topology.VersionExpiries { // earlier releases would take them for writes
 		if err := log.KeepTraces(); err != nil {
 			return nil, err
 		}
