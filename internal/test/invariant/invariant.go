@@ -105,6 +105,9 @@ const (
 	// time, or a later one of its key.
 	WatchMissesNothing Name = "WatchMissesNothing"
 
+	// ExpiryMissesNothing: when a watch of expiries tells a watermark, it has told each value that has expired by then, and no other.
+	ExpiryMissesNothing Name = "ExpiryMissesNothing"
+
 	// NoRegression: a replica never replaces a record by an older one, and never serves a corrupt one.
 	NoRegression Name = "NoRegression"
 )

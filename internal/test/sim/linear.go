@@ -139,6 +139,9 @@ func (r *run) startLinear() *linear {
 	if r.cfg.partitioned() {
 		l.running.Go(func() { l.useShelf(r.w.stream("shelf")) })
 	}
+	for i := 0; i < holdClients && r.cfg.feeds(); i++ {
+		l.running.Go(func() { l.placeHolds(r.w.stream(fmt.Sprint("holds", i)), i) })
+	}
 	for i := 0; i < trails && r.cfg.feeds(); i++ {
 		l.running.Go(func() { l.leaveTrail(r.w.stream(fmt.Sprint("trail", i)), i) })
 	}

@@ -209,6 +209,9 @@ var feedBugs = []plantedBug{
 	{"feed-carries-no-proof", "a note does not name the last round that was known to be decided", ""},
 	{"feed-hint-decides", "a hint completes the majority of a round, without its note", ""},
 	{"feed-no-lookahead", "a watermark passes a transaction of which the reader has only a part", ""},
+	{"expiry-outlives-its-value", "a value whose expiry was changed expires at the former time, too", ""},
+	{"expiry-overwritten-without-trace", "a watch that resumes misses an expired value that was overwritten", ""},
+	{"expiry-collected-without-trace", "a watch that resumes misses an expired value that was collected", ""},
 }
 
 var snapshotBugs = []plantedBug{
@@ -298,6 +301,9 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"feed-preview", "a consumer gets the watermark of the reachable logs", "feed", "TestPreviewSkipsNothing"},
 	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
 	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
+	{"expiry-not-averted", "a value expires for a watch although a transaction has locked it in time", "feed", "TestATransactionAvertsAnExpiry"},
+	{"expiry-unverified", "a watch believes a single replica that a value has expired", "feed", "TestAStaleReplicaCausesNoExpiry"},
+	{"expiry-without-look-back", "a search for expiries believes the replicas about recent writes", "feed", "TestWritesThatArriveOutOfOrder"},
 	{"feed-times-alone", "a decided round proves another one of the same timestamp", "feed", "TestRoundsOfOneTimestamp"},
 	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},
 	{"feed-presumes-alone", "a write counts as collected although another key shows that its round has failed", "partition", "TestFeedModel"},

@@ -45,6 +45,8 @@ type consumer struct {
 	// told has the versions of each key, with the watermark before they came. skipped has the times that lists have replaced.
 	told    map[string][]toldVersion
 	skipped [][2]uint64
+	// expiries is nil unless the consumer asks for them.
+	expiries *toldExpiries
 }
 
 type toldVersion struct {
@@ -54,7 +56,7 @@ type toldVersion struct {
 }
 
 func (c *consumer) String() string {
-	return "the consumer of " + c.namespace + map[bool]string{true: " in order"}[c.inOrder]
+	return "the consumer of " + c.namespace + map[bool]string{true: " in order"}[c.inOrder] + map[bool]string{true: " with expiries"}[c.expiries != nil]
 }
 
 func (r *run) startWatchers() *watchers {
@@ -71,8 +73,11 @@ func (r *run) startWatchers() *watchers {
 			r.t.Fatalf("turn on the feed of %s: %v", name, err)
 		}
 	}
-	for i, name := range []string{spaces[0].Name, spaces[0].Name, other, linearSpace, linearSpace} {
+	for i, name := range []string{spaces[0].Name, spaces[0].Name, other, linearSpace, linearSpace, spaces[0].Name, linearSpace, linearSpace} {
 		c := &consumer{watchers: ws, namespace: name, inOrder: i%3 == 0, copy: map[string]client.Change{}, told: map[string][]toldVersion{}}
+		if i >= 5 {
+			c.inOrder, c.expiries = i < 7, newToldExpiries()
+		}
 		ws.consumers = append(ws.consumers, c)
 		library, rng := r.w.Client(client.WithNamespace(name)), r.w.stream(fmt.Sprint("consumer", i))
 		ws.running.Go(func() {
@@ -88,6 +93,9 @@ func (c *consumer) run(ctx context.Context, library *client.Client, rng *rand.Ra
 		opts := []client.CallOption{client.From(c.token), client.FromStart()}
 		if c.last, c.listed = 0, nil; c.inOrder {
 			opts = append(opts, client.InOrder())
+		}
+		if c.expiries != nil {
+			opts = append(opts, expiriesOption(c.inOrder))
 		}
 		end, previous := time.Now().Add(time.Duration(rng.ExpFloat64()*float64(40*time.Second))), uint64(0)
 		for change, err := range library.Watch(ctx, client.Range{}, opts...) {
@@ -124,7 +132,10 @@ func (c *consumer) apply(change client.Change) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	key := string(change.Key)
+	c.expiries.note(change, c.mark, c.listed != nil)
 	switch {
+	case change.Kind == client.Expired:
+		c.r.count(c.r.report.Linear, "expiry watched")
 	case change.Kind == client.Listing:
 		c.listed = map[string]client.Change{}
 	case change.Kind == client.Listed:
@@ -210,6 +221,9 @@ func (ws *watchers) last(c *client.Client, l *linear) {
 			ws.r.history.violate(invariant.WatchMissesNothing, "in the end %s %s", consumer, difference)
 		}
 		consumer.check(writes)
+	}
+	for _, consumer := range ws.consumers {
+		ws.checkExpiries(consumer)
 	}
 }
 

@@ -1,0 +1,189 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/client/clientopt"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/test/invariant"
+)
+
+// A consumer remembers all writes across its pauses, which no node does. So these say which expiries it has to be told.
+
+const (
+	holdClients = 4
+	holdPrefix  = "hold"
+	// taken is the value of a hold that a transaction has found live, even if its timestamp follows the expiry.
+	taken = "taken"
+)
+
+// placeHolds writes values that expire, and gives each of them a fate at about that time.
+func (l *linear) placeHolds(rng *rand.Rand, holder int) {
+	c := l.r.w.Client(client.WithNamespace(linearSpace))
+	defer c.Close()
+	for n := 0; !l.stop.Load(); n++ {
+		key := fmt.Appendf(nil, "%s%d-%d{h%d}", holdPrefix, holder, n, holder)
+		ttl := time.Duration(500+rng.IntN([]int{2000, 30_000}[holder%2])) * time.Millisecond
+		try := func(do func(context.Context) error) {
+			ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
+			defer cancel()
+			if do(ctx) == nil {
+				l.count("write of a hold")
+			}
+		}
+		put := func(ctx context.Context) error {
+			_, err := c.Put(ctx, key, []byte("held"), client.TTL(ttl))
+			return err
+		}
+		fate := time.Now().Add(ttl + time.Duration(rng.IntN(60)-40)*time.Millisecond)
+		try(put)
+		if rng.IntN(3) == 0 {
+			pause(rng, 1)
+			continue
+		}
+		for time.Now().Before(fate) && !l.stop.Load() {
+			time.Sleep(min(time.Until(fate), time.Second))
+		}
+		try(func(ctx context.Context) (err error) {
+			switch rng.IntN(4) {
+			case 0:
+				_, err = c.Delete(ctx, key)
+			case 1:
+				_, err = c.SetTTL(ctx, key, ttl)
+			case 2:
+				err = put(ctx)
+			default:
+				err = takeHold(ctx, c, key, fmt.Appendf(nil, "%s%d{p%d}", holdPrefix, holder, holder))
+			}
+			return err
+		})
+	}
+}
+
+func takeHold(ctx context.Context, c *client.Client, hold, receipt []byte) error {
+	_, err := c.Commit(ctx, []client.Operation{{Key: hold, Value: []byte(taken), If: client.IfPresent()}, {Key: receipt, Value: hold}})
+	return err
+}
+
+func expiriesOption(inOrder bool) client.CallOption {
+	if inOrder {
+		return client.Expiries()
+	}
+	wanted := make(chan struct{})
+	close(wanted)
+	return clientopt.ExpiriesOnce(wanted)
+}
+
+// toldExpiries is what a consumer of expiries was told.
+type toldExpiries struct {
+	writes map[string][]toldWrite
+	// expired has the watermark before each expiry first came.
+	expired map[expiringValue]uint64
+}
+
+type toldWrite struct {
+	client.Change
+	listed bool
+}
+
+type expiringValue struct {
+	key       string
+	version   client.Version
+	expiresAt int64
+}
+
+func expiringValueOf(c client.Change) expiringValue {
+	return expiringValue{string(c.Key), c.Version, c.ExpiresAt.UnixMilli()}
+}
+
+func newToldExpiries() *toldExpiries {
+	return &toldExpiries{writes: map[string][]toldWrite{}, expired: map[expiringValue]uint64{}}
+}
+
+// note notes a change that has come after a watermark. It does nothing if t is nil.
+func (t *toldExpiries) note(c client.Change, mark uint64, listed bool) {
+	switch {
+	case t == nil:
+	case c.Kind == client.Stored, c.Kind == client.Deleted:
+		if string(c.Value) != taken {
+			c.Value = nil
+		}
+		t.writes[string(c.Key)] = append(t.writes[string(c.Key)], toldWrite{c, listed})
+	case c.Kind == client.Expired:
+		if _, known := t.expired[expiringValueOf(c)]; !known {
+			t.expired[expiringValueOf(c)] = mark
+		}
+	}
+}
+
+// checkExpiries compares the expiries of a consumer with the writes that the ordered one of its namespace was told.
+func (ws *watchers) checkExpiries(c *consumer) {
+	if c.expiries == nil {
+		return
+	}
+	ordered := ws.consumers[slices.IndexFunc(ws.consumers, func(o *consumer) bool { return o.namespace == c.namespace && o.inOrder && o.expiries != nil })]
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if ordered != c {
+		ordered.mu.Lock()
+		defer ordered.mu.Unlock()
+	}
+	skipped := slices.Concat(c.skipped, ordered.skipped)
+	for _, key := range slices.Sorted(maps.Keys(ordered.expiries.writes)) {
+		writes := ordered.expiries.writes[key]
+		for _, w := range writes {
+			expires := uint64(hlc.At(w.ExpiresAt.UnixMilli()))
+			if w.ExpiresAt.IsZero() || expires > min(c.mark, ordered.mark) {
+				continue
+			}
+			replaced, certain := isReplacedInTime(w, expires, writes)
+			after, told := c.expiries.expired[expiringValueOf(w.Change)]
+			unseen := slices.ContainsFunc(skipped, func(s [2]uint64) bool { return s[0] < expires && s[1] > w.Timestamp })
+			switch {
+			case !certain:
+			case replaced && told:
+				c.r.history.violate(invariant.ExpiryMissesNothing, "%s was told that version %s of %s has expired at %s, but it was replaced in time", c, w.Version, key, w.ExpiresAt)
+				return
+			case replaced || unseen:
+			case !told || after >= expires && w.Timestamp < expires:
+				c.r.history.violate(invariant.ExpiryMissesNothing, "%s was not told that version %s of %s has expired at %s before a watermark passed that (told at all: %t)",
+					c, w.Version, key, w.ExpiresAt, told)
+				return
+			default:
+				c.r.count(c.r.report.Linear, "expiry checked")
+			}
+		}
+	}
+}
+
+// isReplacedInTime reports whether one of the writes of a key replaces a value before it expires. With late writes, either may be told.
+func isReplacedInTime(w toldWrite, expires uint64, writes []toldWrite) (replaced, certain bool) {
+	certain = !w.Late
+	var next *toldWrite
+	for _, other := range writes {
+		order := other.Version.Compare(w.Version)
+		switch {
+		case order < 0 || order == 0 && other.ExpiresAt.Equal(w.ExpiresAt):
+		case order == 0 && (w.listed || other.listed): // a list does not say when an expiry was changed
+			return false, false
+		case other.Late:
+			certain = certain && other.Version.Timestamp >= expires
+		case order > 0 || other.Timestamp > w.Timestamp:
+			if next == nil || other.Timestamp < next.Timestamp {
+				next = &other
+			}
+		}
+	}
+	if next == nil {
+		return false, certain
+	}
+	isTaken := strings.HasPrefix(string(w.Key), holdPrefix) && string(next.Value) == taken && !next.listed
+	return next.Timestamp < expires || isTaken, certain
+}
