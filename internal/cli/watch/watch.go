@@ -33,6 +33,7 @@ type watchFlags struct {
 	share                       [2]int
 	save                        string
 	inOrder, noList, watermarks bool
+	expiries                    bool
 }
 
 func Watch(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
@@ -46,7 +47,10 @@ permission manage, the command turns it on. To watch a key named ls, put -- befo
 
 Every acknowledged write is shown at least once, unless a later write of the same key is shown. With
 --in-order or --until, overwritten values are shown too, in the order of their timestamps, within a
-second. The watch continues automatically when nodes fail. Nothing is shown when a value expires.
+second. The watch continues automatically when nodes fail.
+
+With --expiries, each value that expires is shown at least once, too, also if it has expired while
+the watch was stopped. This implies --in-order.
 
 For --from and --until, a time is now, a duration before now (2h), a duration after now (+30s), a
 time of today (14:05), a local date and time (2026-11-20 14:05), or in RFC 3339
@@ -61,10 +65,11 @@ listed first, between two marker lines. Keys that are not in this list do not ex
 the list and the changes together give the records as they were at that time. If the feed cannot
 provide that state, the command fails.
 
-With -o json, each change is one line. Its kind is put, del, listing, listed or watermark.`,
+With -o json, each change is one line. Its kind is put, del, expired, listing, listed or watermark.`,
 		Example: `  kvctl watch user/7 -n shop
   kvctl watch --prefix user/ -n shop --from start --save position
   kvctl watch -n shop --from 2h --until now -o json
+  kvctl watch --prefix hold/ -n shop --expiries --save position
   kvctl watch ls`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keys, err := f.keys(cmd, args)
@@ -91,6 +96,7 @@ With -o json, each change is one line. Its kind is put, del, listing, listed or 
 	l.Var(terminal.Parsed(&f.from, "time|start", parseFrom), "from", "begin with the changes from this time; start begins with all current records (default: now)")
 	l.Var(terminal.Parsed(&f.until, "time", parseUntil), "until", "end when all changes up to this time have been shown")
 	l.BoolVar(&f.inOrder, "in-order", false, "show every write in timestamp order, within a second")
+	l.BoolVar(&f.expiries, "expiries", false, "also show each value that expires; implies --in-order")
 	l.StringVar(&f.save, "save", "", "file that stores the position, so that the next run continues there")
 	l.BoolVar(&f.noList, "no-list", false, "fail if the feed lacks changes, instead of listing all current records")
 	l.Var(terminal.Parsed(&f.share, "i/n", parseShare), "share", "divide the keys into n shares, and watch one of them: 0/4 to 3/4")
@@ -141,6 +147,9 @@ func (f *watchFlags) options() ([]client.CallOption, error) {
 	}
 	if f.inOrder {
 		opts = append(opts, client.InOrder())
+	}
+	if f.expiries {
+		opts = append(opts, client.Expiries())
 	}
 	if f.noList {
 		opts = append(opts, client.NoList())

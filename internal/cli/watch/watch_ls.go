@@ -69,6 +69,8 @@ func describeWatch(node string, w *kvv1.WatchStatus, table *display.Table) displ
 	switch {
 	case w.GetListing():
 		mode = "listing"
+	case r.GetExpiries():
+		mode = "with expiries"
 	case r.GetInOrder() || r.GetUntilMs() > 0:
 		mode = "in order"
 	}

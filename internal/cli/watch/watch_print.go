@@ -97,6 +97,8 @@ func (p *changePrinter) text(c client.Change) string {
 		return "-- all changes up to " + changeTime(c.Time) + " have been shown"
 	case client.Deleted:
 		return changeTime(c.Time) + "  del  " + display.Quoted(c.Key)
+	case client.Expired:
+		return changeTime(c.Time) + "  expired  " + display.Quoted(c.Key)
 	}
 	line := changeTime(c.Time) + "  put  " + display.Quoted(c.Key)
 	switch {

@@ -71,6 +71,14 @@ func testWatch(t *testing.T, f *clitest.Cluster) {
 	want(f.Run(resume...), `put  old  ""|del  old`)
 	f.Run("watch", "--prefix", "other", "--save", file).Want(t, 2, "cannot continue from "+file)
 
+	expiries := []string{"watch", "--prefix", "hold/", "--expiries", "--save", filepath.Join(t.TempDir(), "position"), "--until"}
+	f.Run("put", "hold/1", "5", "--ttl", "20s").Want(t, 0)
+	time.Sleep(time.Second)
+	want(f.Run(append(expiries, "+1s")...), "")
+	time.Sleep(5 * time.Minute) // the value is collected
+	want(f.Run(append(expiries, "now")...), "expired  hold/1")
+	f.Run("watch", "--expiries", "--from", "5m", "--until", "now", "-o", "json").Want(t, 0, `{"kind":"expired","at":"`, `"key":"hold/1","version":"`)
+
 	stalled := watching(f, "k")
 	f.Crash("node2", sim.Kill)
 	f.Crash("node3", sim.Kill)

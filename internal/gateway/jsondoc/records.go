@@ -107,6 +107,8 @@ func Change(c client.Change) Object {
 	d := append(Object{"kind", "put", "at", at}, Bytes("key", c.Key)...)
 	if c.Kind == client.Deleted {
 		d[1] = "del"
+	} else if c.Kind == client.Expired {
+		d[1] = "expired"
 	} else if !c.WithoutValue {
 		d = append(d, typedValue(c.Type, c.Value)...)
 	}
