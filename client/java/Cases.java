@@ -108,7 +108,7 @@ final class Cases {
             try {
                 db.watch(prefix, event -> {
                     var record = event.change().record();
-                    return record == null || !seen.add(record.version())
+                    return record == null || !seen.add(event.change().kind() + record.version())
                         || told.add(event.change().kind() + " " + hex(record.key()) + " " + (event.withoutValue() ? "without value" : shown(Optional.of(record))));
                 }, options);
             } catch (Kvasir.Failure e) {
@@ -132,6 +132,7 @@ final class Cases {
             case "keys_only" -> Kvasir.KEYS_ONLY;
             case "reverse" -> Kvasir.REVERSE;
             case "in_order" -> Kvasir.IN_ORDER;
+            case "expiries" -> Kvasir.EXPIRIES;
             case "from_start" -> Kvasir.FROM_START;
             case "condition", "if" -> switch ((String) field.getValue()) {
                 case "absent" -> Kvasir.ABSENT;

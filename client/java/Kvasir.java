@@ -23,7 +23,7 @@ public final class Kvasir {
         public String keyText() { return new String(key, UTF_8); }
     }
     public record Receipt(String version, long acknowledged, long needed) {}
-    /** The kind is put or del, with a record; watermark, with a token to continue from; or listing or listed. */
+    /** The kind is put, del or expired, with a record; watermark, with a token to continue from; or listing or listed. */
     public record Change(String kind, Stored record, String token) {}
     /**
      * A change with what else is known: when it was made, or how far a watermark reaches; whether a watermark has passed that time; whether
@@ -58,6 +58,8 @@ public final class Kvasir {
     public static Option limit(long records) { return new Option("limit", Long.toString(records)); }
     public static Option from(String token) { return new Option("token", Objects.requireNonNull(token)); }
     public static final Option KEYS_ONLY = new Option("keys_only", "true"), IN_ORDER = new Option("in_order", "true");
+    /** Makes a watch also deliver a change of the kind expired for each value that expires. It implies IN_ORDER. */
+    public static final Option EXPIRIES = new Option("expiries", "true");
     /** Makes a scan begin with its last key. */
     public static final Option REVERSE = new Option("reverse", "true");
     public static final Option FROM_START = new Option("from_start", "true");
@@ -266,7 +268,7 @@ public final class Kvasir {
         private boolean listing;
 
         Events(int at, Map<String, String> query, int silence) throws IOException {
-            ordered = "true".equals(query.get("in_order"));
+            ordered = "true".equals(query.get("in_order")) || "true".equals(query.get("expiries"));
             conn = (HttpURLConnection) URI.create(endpoints.get(at) + target("watch", query)).toURL().openConnection();
             if (conn instanceof HttpsURLConnection secure) secure.setSSLSocketFactory(http.sslContext().getSocketFactory());
             if (authorization != null) conn.setRequestProperty("Authorization", authorization);

@@ -37,7 +37,7 @@ const calls = {
   async change() {
     for (;;) {
       const { kind, record, withoutValue } = (await changes.next()).value;
-      if (record && !seen.has(record.version) && seen.add(record.version)) return `${kind} ${hex(record.key)} ${withoutValue ? "without value" : shown(record)}`;
+      if (record && !seen.has(kind + record.version) && seen.add(kind + record.version)) return `${kind} ${hex(record.key)} ${withoutValue ? "without value" : shown(record)}`;
     }
   },
   mirror: async (db, options) => (mirror = await db.mirror(options)),

@@ -28,7 +28,7 @@ export function between(least: number | bigint, most: number | bigint): ValueCon
 /** @typedef {{ version: string, acknowledged: number, needed: number }} Receipt */
 /**
  * @typedef {object} ReadChange
- * @property {"put" | "del" | "watermark" | "listing" | "listed"} kind
+ * @property {"put" | "del" | "expired" | "watermark" | "listing" | "listed"} kind
  * @property {ReadRecord | null} record Of a put or del.
  * @property {string | null} token Of a watermark: where a later watch continues.
  * @property {Date | null} [at] When the change was made, or how far the watermark reaches.
@@ -212,7 +212,7 @@ export class Client {
     }) | undefined, ...more: never[]): AsyncGenerator<ReadRecord, void>;
     /**
      * Yields every change at least once, for as long as it is iterated. It has begun with its first watermark.
-     * @param {KeyRange & { token?: string | null, fromStart?: boolean, keysOnly?: boolean, inOrder?: boolean, signal?: AbortSignal }} [options]
+     * @param {KeyRange & { token?: string | null, fromStart?: boolean, keysOnly?: boolean, inOrder?: boolean, expiries?: boolean, signal?: AbortSignal }} [options]
      * @returns {AsyncGenerator<ReadChange, void>}
      */
     watch(options?: (KeyRange & {
@@ -220,6 +220,7 @@ export class Client {
         fromStart?: boolean | undefined;
         keysOnly?: boolean | undefined;
         inOrder?: boolean | undefined;
+        expiries?: boolean | undefined;
         signal?: AbortSignal | undefined;
     }) | undefined, ...more: never[]): AsyncGenerator<ReadChange, void>;
     /**
@@ -310,7 +311,7 @@ export type Receipt = {
     needed: number;
 };
 export type ReadChange = {
-    kind: "put" | "del" | "watermark" | "listing" | "listed";
+    kind: "put" | "del" | "expired" | "watermark" | "listing" | "listed";
     /**
      * Of a put or del.
      */

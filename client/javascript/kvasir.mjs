@@ -15,7 +15,7 @@
 /** @typedef {{ version: string, acknowledged: number, needed: number }} Receipt */
 /**
  * @typedef {object} ReadChange
- * @property {"put" | "del" | "watermark" | "listing" | "listed"} kind
+ * @property {"put" | "del" | "expired" | "watermark" | "listing" | "listed"} kind
  * @property {ReadRecord | null} record Of a put or del.
  * @property {string | null} token Of a watermark: where a later watch continues.
  * @property {Date | null} [at] When the change was made, or how far the watermark reaches.
@@ -253,13 +253,13 @@ export class Client {
 
   /**
    * Yields every change at least once, for as long as it is iterated. It has begun with its first watermark.
-   * @param {KeyRange & { token?: string | null, fromStart?: boolean, keysOnly?: boolean, inOrder?: boolean, signal?: AbortSignal }} [options]
+   * @param {KeyRange & { token?: string | null, fromStart?: boolean, keysOnly?: boolean, inOrder?: boolean, expiries?: boolean, signal?: AbortSignal }} [options]
    * @returns {AsyncGenerator<ReadChange, void>}
    */
   watch(options, /** @type {never[]} */ ...more) {
-    const o = checked("watch", options, [...RANGE, "token", "fromStart", "keysOnly", "inOrder", "signal"], more);
-    const flags = { from_start: o.fromStart || false, keys_only: o.keysOnly || false, in_order: o.inOrder || false };
-    return this.cluster.watch({ ...rangeOf(o), token: o.token, ...flags }, o.signal);
+    const o = checked("watch", options, [...RANGE, "token", "fromStart", "keysOnly", "inOrder", "expiries", "signal"], more);
+    const flags = { from_start: o.fromStart || false, keys_only: o.keysOnly || false, in_order: o.inOrder || o.expiries || false };
+    return this.cluster.watch({ ...rangeOf(o), token: o.token, expiries: o.expiries || undefined, ...flags }, o.signal);
   }
 
   /**

@@ -32,8 +32,8 @@ class Cases:
             await result(getattr(self.locks[-1], call)())
         elif call == "change":
             async for change in self.changes:
-                if change.record and change.record.version not in self.seen:
-                    self.seen.add(change.record.version)
+                if change.record and (change.kind, change.record.version) not in self.seen:
+                    self.seen.add((change.kind, change.record.version))
                     return f"{change.kind} <{change.record.key.hex()}> " + ("without value" if change.without_value else shown(change.record))
         elif call == "mirrored":  # waits until the mirror has a value
             while shown(self.mirror.get(c["key"])) != f"<{c['value'].hex()}>":

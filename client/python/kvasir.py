@@ -119,7 +119,7 @@ class _Change(NamedTuple):
 
 
 class Change(_Change):
-    """kind is put or del, with a record; watermark, with a token to continue from; or listing or listed."""
+    """kind is put, del or expired, with a record; watermark, with a token to continue from; or listing or listed."""
     at: datetime | None = None  # when the change was made, or how far the watermark reaches
     late = False  # a watermark has passed the time of the change
     without_value = False  # the value of a put was left out: by keys_only, or because the feed keeps no values
@@ -269,9 +269,9 @@ class AsyncClient:
         return self._cluster.scan({**_range(prefix, start, end, keys_only), "r": r, "reverse": bool(reverse) or None}, limit, timeout)
 
     def watch(self, prefix: Data = b"", token: str | None = None, from_start: bool = False, *, start: Data = b"", end: Data = b"",
-              keys_only: bool = False, in_order: bool = False) -> AsyncGenerator[Change, None]:
+              keys_only: bool = False, in_order: bool = False, expiries: bool = False) -> AsyncGenerator[Change, None]:
         """Yields every change at least once, for as long as it is iterated. It has begun with its first watermark."""
-        flags = {"from_start": from_start or False, "in_order": in_order or False}
+        flags = {"from_start": from_start or False, "in_order": in_order or expiries or False, "expiries": expiries or None}
         return self._cluster.watch({**_range(prefix, start, end, keys_only), "token": token, **flags})
 
     def lock(self, key: Data, ttl: Seconds, wait: Seconds = 0) -> _Opening[AsyncLock]:
@@ -365,9 +365,9 @@ class Client:
         return _iterate(self._db.scan(prefix, start, end, r, limit=limit, keys_only=keys_only, reverse=reverse, timeout=timeout))
 
     def watch(self, prefix: Data = b"", token: str | None = None, from_start: bool = False, *, start: Data = b"", end: Data = b"",
-              keys_only: bool = False, in_order: bool = False) -> Generator[Change, None, None]:
+              keys_only: bool = False, in_order: bool = False, expiries: bool = False) -> Generator[Change, None, None]:
         """Yields every change at least once, for as long as it is iterated. It has begun with its first watermark."""
-        return _iterate(self._db.watch(prefix, token, from_start, start=start, end=end, keys_only=keys_only, in_order=in_order))
+        return _iterate(self._db.watch(prefix, token, from_start, start=start, end=end, keys_only=keys_only, in_order=in_order, expiries=expiries))
 
     def lock(self, key: Data, ttl: Seconds, wait: Seconds = 0) -> Lock:
         """Acquires a lock. Raises LockHeld if somebody else still holds it after wait."""

@@ -360,6 +360,7 @@ paths:
         - $ref: "#/components/parameters/keysOnly"
         - {name: from_start, in: query, schema: {type: boolean}, description: "Begin with a list of all current records, unless there is a token."}
         - {name: in_order, in: query, schema: {type: boolean}, description: "Deliver every write in timestamp order, within a second."}
+        - {name: expiries, in: query, schema: {type: boolean}, description: "Also deliver an event of the kind expired for each value that expires. This implies in_order."}
         - {name: token, in: query, schema: {type: string}, description: "The token of a watermark. The watch continues after that watermark."}
         - {name: Last-Event-ID, in: header, schema: {type: string}, description: "A token. It takes precedence over the parameter token."}
         - {name: Accept, in: header, schema: {type: string}, description: "With text/event-stream, 429 and 503 come as an event of the kind error."}
@@ -579,7 +580,7 @@ components:
       type: object
       required: [kind]
       properties:
-        kind: {type: string, enum: [put, del, watermark, listing, listed, error]}
+        kind: {type: string, enum: [put, del, expired, watermark, listing, listed, error]}
         at: {type: string, format: date-time}
         key: {type: string}
         key_base64: {type: string, format: byte}

@@ -27,6 +27,7 @@ type goCall struct {
 	KeysOnly                                        bool   `json:"keys_only"`
 	Reverse                                         bool
 	FromStart                                       bool `json:"from_start"`
+	Expiries                                        bool
 	TTL                                             any
 	By, Timeout, Wait                               int64
 	Times, Limit                                    int
@@ -213,6 +214,7 @@ func (d *goDriver) options(c goCall) (all []client.CallOption) {
 	add(c.R != "", client.R(c.R))
 	add(c.Reverse, client.Reverse())
 	add(c.FromStart, client.FromStart())
+	add(c.Expiries, client.Expiries())
 	add(c.Condition != nil, d.condition(c.Condition))
 	return all
 }
@@ -300,6 +302,8 @@ func (d *goDriver) change() (string, error) {
 		switch {
 		case err != nil:
 			return "", err
+		case c.Kind == client.Expired:
+			return fmt.Sprintf("expired <%x> %s", c.Key, shown(nil, c.ExpiresAt)), nil
 		case c.Key == nil || d.seen[c.Version]:
 			continue
 		}

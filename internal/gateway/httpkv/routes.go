@@ -52,7 +52,7 @@ var operations = []*operation{
 	{name: "scan", method: http.MethodGet, path: "/v1/scan/", shape: aNamespace, serve: (*exchange).scan,
 		parameters: []string{"prefix", "start", "end", "limit", "keys_only", "reverse", "r", "snapshot", "timeout"}},
 	{name: "watch", method: http.MethodGet, path: "/v1/watch/", shape: aNamespace, serve: (*exchange).watch,
-		parameters: []string{"prefix", "start", "end", "keys_only", "from_start", "in_order", "token"}},
+		parameters: []string{"prefix", "start", "end", "keys_only", "from_start", "in_order", "expiries", "token"}},
 	{name: "ready", method: http.MethodGet, path: "/v1/ready", anybody: true, serve: (*exchange).ready},
 	// This is the check that HAProxy makes by default.
 	{name: "ready", method: http.MethodOptions, path: "/", anybody: true, serve: (*exchange).ready},

@@ -23,7 +23,7 @@ const eventsType = "text/event-stream"
 // readWatchOptions reads where a watch begins.
 func (x *exchange) readWatchOptions() ([]client.CallOption, error) {
 	options := []client.CallOption{client.Namespace(x.namespace), clientopt.MaxDelivered(4096)}
-	for name, option := range map[string]client.CallOption{"from_start": client.FromStart(), "in_order": client.InOrder()} {
+	for name, option := range map[string]client.CallOption{"from_start": client.FromStart(), "in_order": client.InOrder(), "expiries": client.Expiries()} {
 		if on, err := x.flag(name); err != nil {
 			return nil, err
 		} else if on {
