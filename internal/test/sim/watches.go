@@ -47,6 +47,8 @@ type consumer struct {
 	skipped [][2]uint64
 	// expiries is nil unless the consumer asks for them.
 	expiries *toldExpiries
+	// sleeps makes it pause only once, for so long that expired values are collected.
+	sleeps bool
 }
 
 type toldVersion struct {
@@ -56,7 +58,8 @@ type toldVersion struct {
 }
 
 func (c *consumer) String() string {
-	return "the consumer of " + c.namespace + map[bool]string{true: " in order"}[c.inOrder] + map[bool]string{true: " with expiries"}[c.expiries != nil]
+	return "the consumer of " + c.namespace + map[bool]string{true: " in order"}[c.inOrder] + map[bool]string{true: " with expiries"}[c.expiries != nil] +
+		map[bool]string{true: " that sleeps"}[c.sleeps]
 }
 
 func (r *run) startWatchers() *watchers {
@@ -73,10 +76,10 @@ func (r *run) startWatchers() *watchers {
 			r.t.Fatalf("turn on the feed of %s: %v", name, err)
 		}
 	}
-	for i, name := range []string{spaces[0].Name, spaces[0].Name, other, linearSpace, linearSpace, spaces[0].Name, linearSpace, linearSpace} {
+	for i, name := range []string{spaces[0].Name, spaces[0].Name, other, linearSpace, linearSpace, spaces[0].Name, linearSpace, linearSpace, linearSpace} {
 		c := &consumer{watchers: ws, namespace: name, inOrder: i%3 == 0, copy: map[string]client.Change{}, told: map[string][]toldVersion{}}
 		if i >= 5 {
-			c.inOrder, c.expiries = i < 7, newToldExpiries()
+			c.inOrder, c.expiries, c.sleeps = i != 7, newToldExpiries(), i == 8
 		}
 		ws.consumers = append(ws.consumers, c)
 		library, rng := r.w.Client(client.WithNamespace(name)), r.w.stream(fmt.Sprint("consumer", i))
@@ -98,6 +101,9 @@ func (c *consumer) run(ctx context.Context, library *client.Client, rng *rand.Ra
 			opts = append(opts, expiriesOption(c.inOrder))
 		}
 		end, previous := time.Now().Add(time.Duration(rng.ExpFloat64()*float64(40*time.Second))), uint64(0)
+		if c.sleeps {
+			end = time.Now().Add(sleepsAfter)
+		}
 		for change, err := range library.Watch(ctx, client.Range{}, opts...) {
 			if err != nil {
 				c.r.history.Note("%s: %v", c, err)
@@ -110,11 +116,15 @@ func (c *consumer) run(ctx context.Context, library *client.Client, rng *rand.Ra
 			previous = change.Timestamp
 		}
 		c.r.count(c.r.report.Linear, "watch resumed")
+		rest := []time.Duration{0, time.Second, 10 * time.Second, 30 * time.Second, 100 * time.Second}[rng.IntN(5)]
+		if c.sleeps {
+			rest = linearFeed
+		}
 		select {
 		case <-ctx.Done():
 		case <-c.steady:
 			time.Sleep(time.Second)
-		case <-time.After([]time.Duration{0, time.Second, 10 * time.Second, 30 * time.Second, 100 * time.Second}[rng.IntN(5)]):
+		case <-time.After(rest):
 		}
 	}
 }

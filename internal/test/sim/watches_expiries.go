@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -18,57 +19,72 @@ import (
 // A consumer remembers all writes across its pauses, which no node does. So these say which expiries it has to be told.
 
 const (
-	holdClients = 4
+	holdClients = 2
 	holdPrefix  = "hold"
 	// taken is the value of a hold that a transaction has found live, even if its timestamp follows the expiry.
 	taken = "taken"
+	// sleepsAfter is how long a consumer watches that then sleeps until the end of the run.
+	sleepsAfter = 30 * time.Second
 )
 
-// placeHolds writes values that expire, and gives each of them a fate at about that time.
+// placeHolds writes values that expire. Most of them are written again at about that time.
 func (l *linear) placeHolds(rng *rand.Rand, holder int) {
 	c := l.r.w.Client(client.WithNamespace(linearSpace))
 	defer c.Close()
+	var fates sync.WaitGroup
+	defer fates.Wait()
 	for n := 0; !l.stop.Load(); n++ {
-		key := fmt.Appendf(nil, "%s%d-%d{h%d}", holdPrefix, holder, n, holder)
-		ttl := time.Duration(500+rng.IntN([]int{2000, 30_000}[holder%2])) * time.Millisecond
-		try := func(do func(context.Context) error) {
-			ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
-			defer cancel()
-			if do(ctx) == nil {
-				l.count("write of a hold")
+		h := hold{
+			key: fmt.Appendf(nil, "%s%d-%d{h%d}", holdPrefix, holder, n, holder), receipt: fmt.Appendf(nil, "%s%d{p%d}", holdPrefix, holder, holder),
+			ttl: time.Duration(500+rng.IntN(oneOf(rng, 2000, 40_000, 40_000))) * time.Millisecond,
+		}
+		fate := oneOf(rng, nil, nil, h.put, h.put, h.delete, h.prolong, h.take)
+		at := time.Now().Add(h.ttl + time.Duration(rng.IntN(oneOf(rng, 60, 2000))-40)*time.Millisecond)
+		l.writeHold(c, h.put)
+		fates.Go(func() {
+			for fate != nil && !l.stop.Load() {
+				if !time.Now().Before(at) {
+					l.writeHold(c, fate)
+					return
+				}
+				time.Sleep(min(time.Until(at), time.Second))
 			}
-		}
-		put := func(ctx context.Context) error {
-			_, err := c.Put(ctx, key, []byte("held"), client.TTL(ttl))
-			return err
-		}
-		fate := time.Now().Add(ttl + time.Duration(rng.IntN(60)-40)*time.Millisecond)
-		try(put)
-		if rng.IntN(3) == 0 {
-			pause(rng, 1)
-			continue
-		}
-		for time.Now().Before(fate) && !l.stop.Load() {
-			time.Sleep(min(time.Until(fate), time.Second))
-		}
-		try(func(ctx context.Context) (err error) {
-			switch rng.IntN(4) {
-			case 0:
-				_, err = c.Delete(ctx, key)
-			case 1:
-				_, err = c.SetTTL(ctx, key, ttl)
-			case 2:
-				err = put(ctx)
-			default:
-				err = takeHold(ctx, c, key, fmt.Appendf(nil, "%s%d{p%d}", holdPrefix, holder, holder))
-			}
-			return err
 		})
+		pause(rng, 1)
 	}
 }
 
-func takeHold(ctx context.Context, c *client.Client, hold, receipt []byte) error {
-	_, err := c.Commit(ctx, []client.Operation{{Key: hold, Value: []byte(taken), If: client.IfPresent()}, {Key: receipt, Value: hold}})
+func (l *linear) writeHold(c *client.Client, write func(context.Context, *client.Client) error) {
+	ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
+	defer cancel()
+	if write(ctx, c) == nil {
+		l.count("write of a hold")
+	}
+}
+
+// hold is a key that expires. Its receipt is in another partition.
+type hold struct {
+	key, receipt []byte
+	ttl          time.Duration
+}
+
+func (h hold) put(ctx context.Context, c *client.Client) error {
+	_, err := c.Put(ctx, h.key, []byte("held"), client.TTL(h.ttl))
+	return err
+}
+
+func (h hold) delete(ctx context.Context, c *client.Client) error {
+	_, err := c.Delete(ctx, h.key)
+	return err
+}
+
+func (h hold) prolong(ctx context.Context, c *client.Client) error {
+	_, err := c.SetTTL(ctx, h.key, h.ttl)
+	return err
+}
+
+func (h hold) take(ctx context.Context, c *client.Client) error {
+	_, err := c.Commit(ctx, []client.Operation{{Key: h.key, Value: []byte(taken), If: client.IfPresent()}, {Key: h.receipt, Value: h.key}})
 	return err
 }
 
