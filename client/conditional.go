@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"slices"
 	"strconv"
 
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
@@ -159,10 +160,12 @@ func (c *Client) Update(ctx context.Context, key []byte, change func(old []byte)
 	defer cancel()
 	call := clientopt.Operation{Method: "Update", Namespace: cc.Namespace, Key: key}
 	ctx, observed := c.observe(ctx, call)
-	r, err := c.update(ctx, call, change, append([]CallOption{TTL(KeepTTL)}, opts...))
+	r, err := c.update(ctx, call, change, opts)
 	observed.ended("", err)
 	return r, err
 }
+
+var keepTTL = TTL(KeepTTL)
 
 func (c *Client) update(ctx context.Context, call clientopt.Operation, change func(old []byte) ([]byte, error), opts []CallOption) (Receipt, error) {
 	key := call.Key
@@ -190,7 +193,7 @@ func (c *Client) update(ctx context.Context, call clientopt.Operation, change fu
 		if err != nil {
 			return Receipt{}, err
 		}
-		with := append(opts[:len(opts):len(opts)], when)
+		with := slices.Concat([]CallOption{keepTTL}, opts, []CallOption{when})
 		var r Receipt
 		switch {
 		case next != nil:
