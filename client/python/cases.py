@@ -22,7 +22,7 @@ class Cases:
         self.locks: list[Any] = []
         self.mirror: Any = None
         self.changes = each([])
-        self.seen: set[str] = set()
+        self.seen: set[tuple[str, str]] = set()
         self.version = ""
 
     async def run(self, call: str, client: str = "", times: int = 1, **c: Any) -> str:
