@@ -223,7 +223,9 @@ func furtherRights(request any) topology.Rights {
 			return topology.Write
 		}
 	case *kvv1.CommitRequest:
-		if slices.ContainsFunc(r.GetOperations(), func(op *kvv1.BatchOperation) bool { return !op.GetCheck() }) {
+		// The Redis port describes a write without keys, such as FUNCTION LOAD, as a transaction without operations.
+		writes := slices.ContainsFunc(r.GetOperations(), func(op *kvv1.BatchOperation) bool { return !op.GetCheck() })
+		if writes || len(r.GetOperations()) == 0 {
 			return topology.Write
 		}
 	case *kvv1.BatchRequest:

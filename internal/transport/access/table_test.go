@@ -54,7 +54,7 @@ func TestEveryOperationIsChecked(t *testing.T) {
 				t.Errorf("%s needs %s", name, want)
 			}
 		default:
-			if n := needs["/kvasir.kv.v1.KVService/"+method]; request == nil || want == 0 || n.right != want {
+			if n := needs["/kvasir.kv.v1.KVService/"+method]; request == nil || want == 0 || n.right|furtherRights(request) != want {
 				t.Errorf("%s needs %s in a session, and %s as the method %q", name, want, n.right, method)
 			}
 		}
@@ -67,9 +67,10 @@ func TestTransactionsThatWriteNeedBothRights(t *testing.T) {
 	if _, _, got := operation(call); got != topology.Read {
 		t.Errorf("a check needs %s", got)
 	}
-	commit.Operations = append(commit.Operations, &kvv1.BatchOperation{Delete: true})
-	if _, _, got := operation(call); got != topology.Read|topology.Write {
-		t.Errorf("a check and a delete need %s", got)
+	for _, commit.Operations = range [][]*kvv1.BatchOperation{{{Check: true}, {Delete: true}}, nil} {
+		if _, _, got := operation(call); got != topology.Read|topology.Write {
+			t.Errorf("the operations %v need %s", commit.Operations, got)
+		}
 	}
 }
 
