@@ -129,6 +129,8 @@ func (c *Coordinator) proposeAt(r *run, node uint64, ns *topology.Namespace, reg
 	}
 	switch {
 	case err != nil:
+		// The outcome is lost with this error. A transaction across shards that has succeeded at once does not count as sent.
+		change.Sent = change.Sent || (res != nil && res.GetFailure() == nil)
 		return decision{}, unavailable(err)
 	case res.GetFailure() != nil:
 		return decision{}, kverror.FromProto(res.GetFailure())

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -77,5 +78,23 @@ func TestATransactionAcrossShardsDoesNotFollowItsNamespace(t *testing.T) {
 		c.apply(&topologyv1.Mutation{Kind: &topologyv1.Mutation_UpdateNamespace{UpdateNamespace: &topologyv1.UpdateNamespace{Namespace: ns.Proto()}}})
 		c.publish()
 		wantError(t, <-ended, codes.NotFound, "NAMESPACE_NOT_FOUND")
+	})
+}
+
+// The node that has passed a transaction on can fail after the reply, because of its clock or its disk. It must not say that nothing was written.
+func TestASenderFailsAfterItsTransactionHasCommitted(t *testing.T) {
+	settings := func(s *topology.NamespaceSettings) {
+		s.Conditional, s.Partition, s.N = ptr(true), ptr("shards:2"), ptr(1)
+	}
+	run(t, 3, settings, func(t *testing.T, c *cluster) {
+		c.place(1)
+		c.publish()
+		c.nodes[0].mustCommit(putBoth("old")...)
+		c.nodes[2].offset.Store(-2000)
+		_, err := c.nodes[2].commit(putBoth("new")...)
+		c.nodes[0].wantValue("a", "new")
+		if err != nil && kverror.AsError(err).Reason != kverror.ReasonOutcomeUnknown {
+			t.Errorf("the transaction has taken effect, but its error is %s: %v", kverror.AsError(err).Reason, err)
+		}
 	})
 }
