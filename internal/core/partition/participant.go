@@ -62,11 +62,11 @@ func (rows Rows) Holder() *Holder {
 
 // LockStep returns the step that locks a partition. Its verdict is Locked, its version is that of the lock, its number is the
 // caspaxos.Found.NoRoom of the partition, and its reply is for Recalled. keys are read for Round.Known. requests are those whose home the
-// partition is.
-func LockStep(head []byte, by Holder, keys [][]byte, requests []caspaxos.Change) caspaxos.Change {
+// partition is. sentAt is the coordinator's time: if the transaction has had the lock since before then, the feed sees the lock again.
+func LockStep(head []byte, by Holder, sentAt record.Version, keys [][]byte, requests []caspaxos.Change) caspaxos.Change {
 	return caspaxos.Change{
 		Key: head, Step: caspaxos.Lock, Transaction: record.Transaction{ID: by.ID}, By: int64(by.Coordinator), Primary: by.Primary,
-		Secondaries: keys, Parts: requests,
+		Version: sentAt, Secondaries: keys, Parts: requests,
 	}
 }
 
@@ -155,13 +155,16 @@ func (r *Round) setHolder(h *Holder, version record.Version) {
 	r.holder = h
 }
 
-// grant takes the lock. If the transaction has it already, the row is written again, so that the feed sees it again (rule 8).
+// grant takes the lock. If the transaction has it already, a new step writes the row again, so that the feed sees it again (rule 8). A
+// repeated step does not: it may arrive after the programs have got their versions, and the logged lock must not be later than these.
 func (r *Round) grant(c *caspaxos.Change, version record.Version) caspaxos.Outcome {
 	h := r.holder
 	if h == nil {
 		h = &Holder{ID: c.ID, Coordinator: uint64(c.By), Primary: c.Primary, Version: version}
 	}
-	r.setHolder(h, version)
+	if r.holder == nil || !r.hasLoggedLockSince(c.Version) || mutant.On("late-lock-logged") {
+		r.setHolder(h, version)
+	}
 	loadedBytes := 0
 	for _, key := range c.Secondaries {
 		s := r.state(key)
@@ -182,6 +185,11 @@ func (r *Round) grant(c *caspaxos.Change, version record.Version) caspaxos.Outco
 		o.Reply = appendOutcome(o.Reply, earlier)
 	}
 	return o
+}
+
+func (r *Round) hasLoggedLockSince(since record.Version) bool {
+	row := r.state(HolderKey(r.HeadKey))
+	return row != nil && row.Current().Written().Time >= since.Time
 }
 
 // commit applies the partition's own part, and keeps those of the secondaries (rules 3 to 5).

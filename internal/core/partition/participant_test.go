@@ -11,7 +11,7 @@ import (
 // A round that has read much takes only one change. That must not be one which the lock postpones anyway.
 func TestAStepPassesPostponedChangesInAFullRound(t *testing.T) {
 	headKey := partition.HeadKey(nil)
-	lock := partition.LockStep(headKey, partition.Holder{ID: 7}, nil, nil)
+	lock := partition.LockStep(headKey, partition.Holder{ID: 7}, ballot(99), nil, nil)
 	head := must(newRound(record.Record{}, true).Propose([]record.Version{ballot(100)}, []caspaxos.Change{lock})).Head
 
 	r := newRound(head, true)
@@ -34,10 +34,28 @@ func TestTheReplyToALockIsBounded(t *testing.T) {
 		requests = append(requests, caspaxos.Change{Transaction: record.Transaction{ID: uint64(1 + i), Since: 1}, Sent: true})
 	}
 	head := record.Record{Version: ballot(99), Kind: record.Tombstone, Ledger: &ledger}.WithReplies(replies)
-	lock := partition.LockStep(partition.HeadKey(nil), partition.Holder{ID: 7}, nil, requests)
+	lock := partition.LockStep(partition.HeadKey(nil), partition.Holder{ID: 7}, ballot(99), nil, requests)
 	reply := must(newRound(head, true).Propose([]record.Version{ballot(100)}, []caspaxos.Change{lock})).Outcomes[0].Reply
 	recalled := partition.Recalled(reply)
 	if len(reply) > 2*partition.MaxReplyBytes || len(recalled[0].Reply) != partition.MaxReplyBytes || recalled[7].Verdict != caspaxos.Postponed {
 		t.Errorf("the reply has %d bytes, and its last verdict is %d", len(reply), recalled[7].Verdict)
+	}
+}
+
+// A copy of a step may arrive after the programs have got their versions. If it logged the lock at that later time, the watermark of the feed
+// could pass the programs while this partition still lacks their writes.
+func TestOnlyANewStepLogsALockAgain(t *testing.T) {
+	headKey := partition.HeadKey(nil)
+	var head record.Record
+	for i, step := range []struct{ sentAt, arrivesAt, loggedAt int }{{99, 100, 100}, {99, 101, 100}, {110, 111, 111}, {110, 112, 111}, {99, 113, 111}} {
+		lock := partition.LockStep(headKey, partition.Holder{ID: 7}, ballot(step.sentAt), nil, nil)
+		p := must(newRound(head, true).Propose([]record.Version{ballot(step.arrivesAt)}, []caspaxos.Change{lock}))
+		if p.Head.Kind != 0 {
+			head = p.Head
+		}
+		rows := must(partition.LogRows(0, head))
+		if o := p.Outcomes[0]; o.Verdict != caspaxos.Locked || o.Version != ballot(100) || len(rows) != 1 || rows[0].Lock != ballot(step.loggedAt).Time {
+			t.Errorf("step %d has the outcome %+v, and the log has %+v", i, o, rows)
+		}
 	}
 }

@@ -161,12 +161,12 @@ func (t *Transaction) newVersion() (_ record.Version, err error) {
 	return t.latest, err
 }
 
-func (t *Transaction) lockStep(head []byte, keys [][]byte, requests []caspaxos.Change) caspaxos.Change {
+func (t *Transaction) lockStep(head []byte, sentAt record.Version, keys [][]byte, requests []caspaxos.Change) caspaxos.Change {
 	by := partition.Holder{ID: t.cfg.ID, Coordinator: t.cfg.Coordinator}
 	if primary := t.locks[0].HeadKey; !bytes.Equal(head, primary) {
 		by.Primary = primary
 	}
-	return partition.LockStep(head, by, keys, requests)
+	return partition.LockStep(head, by, sentAt, keys, requests)
 }
 
 // lock locks some partitions. It has them read the keys that programs declare, and ends the programs that their ledgers know (rule 7).
@@ -181,15 +181,15 @@ func (t *Transaction) lock(heads [][]byte, programs []*Program, endings []Ending
 			homed[string(p.Heads[0])] = append(homed[string(p.Heads[0])], i)
 		}
 	}
+	before, errBefore := t.newVersion()
 	steps := make([]caspaxos.Change, len(heads))
 	for i, head := range heads {
 		var requests []caspaxos.Change
 		for _, j := range homed[string(head)] {
 			requests = append(requests, caspaxos.Change{Transaction: programs[j].Request.Transaction, Sent: programs[j].Request.Sent})
 		}
-		steps[i] = t.lockStep(head, partition.KeysQuery(0, keys[string(partition.OfHead(head))]...).Keys, requests)
+		steps[i] = t.lockStep(head, before, partition.KeysQuery(0, keys[string(partition.OfHead(head))]...).Keys, requests)
 	}
-	before, errBefore := t.newVersion()
 	results := t.cfg.Steps(steps...)
 	after, errAfter := t.newVersion()
 	t.lockedAt = after.Time
@@ -249,7 +249,7 @@ func (t *Transaction) logLocks() error {
 	var steps []caspaxos.Change
 	for _, l := range t.locks {
 		if l.err == nil {
-			steps = append(steps, t.lockStep(l.HeadKey, nil, nil))
+			steps = append(steps, t.lockStep(l.HeadKey, before, nil, nil))
 			l.loggedAt = before.Time
 		}
 	}

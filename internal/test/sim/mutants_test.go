@@ -332,6 +332,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"primary-unlocked-early", "the commit unlocks the primary", "twophase", "TestModel"},
 	{"secondary-unlocked-alone", "a secondary is unlocked without asking the primary", "twophase", "TestModel"},
 	{"batch-not-noted", "a program across shards runs again when it is repeated", "twophase", "TestModel"},
+	{"late-lock-logged", "a late copy of a step logs the lock of a shard after its programs", "partition", "TestOnlyANewStepLogsALockAgain"},
 	{"shard-lock-not-logged", "the watermark passes a locked shard", "sim", "TestAWatchWaitsForALockedSecondary"},
 	{"snapshot-without-decision", "a snapshot lacks the writes that a secondary has not got yet", "sim", "TestASnapshotHasTheWritesOfALockedSecondary"},
 	{"lock-waits-long", "a transaction keeps its shards locked while it waits for a further one", "sim", "TestATransactionThatWaitsForAShardFreesItsOthers"},
