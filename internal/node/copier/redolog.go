@@ -36,7 +36,9 @@ type redoLog struct {
 	turn   int
 }
 
-var maxChunkBytes = metamorphic.Limit("copier.maxChunkBytes", 256<<10, 256)
+// maxChunkBytes also bounds the speed of a standby, because each chunk takes a write and a read. With much less than the small value, a
+// standby in the simulation would need more time than it has for the writes around a switch.
+var maxChunkBytes = metamorphic.Limit("copier.maxChunkBytes", 256<<10, 2<<10)
 
 var inLinks = client.Namespace(topology.LinksNamespace)
 
