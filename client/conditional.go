@@ -203,8 +203,8 @@ func (c *Client) update(ctx context.Context, call clientopt.Operation, change fu
 		default:
 			return Receipt{}, nil // there is nothing to delete
 		}
-		var conflict *Error
-		if !errors.Is(err, ErrConflict) || !errors.As(err, &conflict) {
+		conflict, isRefused := errors.AsType[*Error](err)
+		if !isRefused || !conflict.Is(ErrConflict) {
 			return r, err
 		}
 		if ctx.Err() != nil {
