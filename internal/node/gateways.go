@@ -120,8 +120,8 @@ func (n *Node) startGateways() {
 			Crossings: &g.crossings, AwaitThrottle: n.coordinator.Admission.AwaitThrottle, Reader: &g.reader,
 			DeleteUpTo: n.coordinator.DeleteUpTo, LatestMillis: func() int64 { return max(n.clock.Now()+2*replica.MaxOffset, n.clock.Last().Millis()) },
 			Slow: n.peers.Slow, HealthChanged: n.healthChanged, Alive: n.peers.Alive, SentinelAddress: sentinelAddress, ReplicaAddress: replicaAddress,
-			ClusterAddress: clusterAddress,
-			Get:            kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
+			ClusterAddress: clusterAddress, Local: n.coordinator,
+			Get: kvService{Coordinator: n.coordinator, node: n}.Get, ReadWhole: n.coordinator.ReadWhole,
 		}).Serve, g.redisListener)
 	}
 	if g.httpListener != nil {

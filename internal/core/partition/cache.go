@@ -30,6 +30,12 @@ func (c *Cache) Has(key []byte) bool {
 	return ok
 }
 
+// Row returns the encoded record of a row, or nil if the row is absent.
+func (c *Cache) Row(key []byte) (encoded []byte, cached bool) {
+	encoded, cached = c.rows[string(key)]
+	return encoded, cached
+}
+
 // SizeBytes returns about how much memory the rows take.
 func (c *Cache) SizeBytes() int { return c.sizeBytes }
 

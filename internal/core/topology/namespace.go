@@ -79,7 +79,9 @@ type Namespace struct {
 	OneRoundTrip bool
 	// ProposerRegion is for Topology.Proposers.
 	ProposerRegion string
-	Limits         Limits
+	// LocalReads: the proposer of a partition answers the reads of Redis clients without a round trip (package localread).
+	LocalReads bool
+	Limits     Limits
 	// Cutover is its stage while it is being replaced. Replaces is the namespace whose name it takes once it is filled, or 0.
 	Cutover  Cutover
 	Replaces uint32
@@ -428,6 +430,9 @@ func (t *Topology) checkNamespace(ns *Namespace) error {
 	if err := cmp.Or(ns.checkProposers(), t.checkLimits(ns), t.checkShards(ns)); err != nil {
 		return err
 	}
+	if err := t.NeedVersion(VersionLocalReads, "--reads local"); err != nil && ns.LocalReads {
+		return err
+	}
 	if ns.ReadOnly && ns.Name == LinksNamespace {
 		return Refuse(Precondition, "NAMESPACE_IN_USE", "namespace "+ns.Name+" has the progress of links, and cannot be read-only: use kvctl link pause", "namespace", ns.Name)
 	}
@@ -450,6 +455,9 @@ func (ns *Namespace) Warnings() []string {
 	}
 	if ns.Limits.Evict && ns.Feed.On() && !ns.Feed.KeysOnly {
 		out = append(out, "its feed keeps evicted values, too, and can take more disk space than the size limit: to avoid that, use --feed-values=false")
+	}
+	if ns.LocalReads && !ns.HasHeads() {
+		out = append(out, "--reads local has no effect until the namespace is of the kind redis: convert it with "+ConvertCommand(ns.Name))
 	}
 	if ns.Strength() != quorum.Strong {
 		out = append(out, fmt.Sprintf("reads are %s: N=%d, W=%d, R=%d", ns.StrengthText(), ns.N, ns.Need(ns.W), ns.Need(ns.R)))

@@ -32,6 +32,7 @@ type NamespaceSettings struct {
 	FeedValues       *bool
 	ReadOnly         *bool
 	ProposerRegion   *string
+	LocalReads       *bool
 	MaxBytes         *uint64
 	Evict            *bool
 	MaxRatePerNode   *uint64
@@ -297,6 +298,19 @@ var namespaceSettings = []NamespaceSetting{
 		},
 		line: func(ns *Namespace) (string, string) { return "proposer region", ns.ProposerRegion },
 		doc:  func(ns *Namespace) []any { return []any{"proposer_region,omitempty", ns.ProposerRegion} },
+	},
+	{
+		Name: "reads", Takes: "linearizable|local", Default: "linearizable", Change: ChangedApart,
+		Help:        "with local, Redis clients at the proposer read without a round trip, and get values up to 1 s old while the proposer changes",
+		Inheritance: Inheritances{ForRestore: AtCreation, ForStandby: AtCreation, ForLink: NotInherited, ForConversion: AtCreation},
+		field: fieldAt("local_reads", parseEither("local", "linearizable", "want linearizable or local"),
+			func(s *NamespaceSettings) **bool { return &s.LocalReads }, func(ns *Namespace) *bool { return &ns.LocalReads }),
+		matters: func(ns *Namespace) bool { return ns.LocalReads },
+		phrase:  func(ns *Namespace) string { return either(ns.LocalReads, "local reads", "no local reads") },
+		line: func(ns *Namespace) (string, string) {
+			return "local reads", either(ns.LocalReads, "yes: Redis clients may read values up to 1 s old while the proposer changes", "")
+		},
+		doc: func(ns *Namespace) []any { return []any{"local_reads,omitempty", ns.LocalReads} },
 	},
 	{
 		Name: "max-bytes", Takes: "size", Default: "0",

@@ -15,7 +15,7 @@ import (
 var unusualValues = map[string]string{
 	"conditional": "true", "partition": "tag", "n": "5", "w": "all", "r": "one", "read-repair": "async", "repair-chance": "10%", "hints": "off",
 	"ttl": "7d", "reporting": "degrade", "reporting-copies": "2", "reporting-timeout": "1s", "audit": "all", "feed": "1h", "feed-values": "false",
-	"read-only": "true", "proposer-region": "eu", "max-bytes": "1GiB", "when-full": "evict", "max-rate-per-node": "100",
+	"read-only": "true", "proposer-region": "eu", "reads": "local", "max-bytes": "1GiB", "when-full": "evict", "max-rate-per-node": "100",
 }
 
 // unusualSettings returns the unusualValues of all settings, except some.
@@ -111,7 +111,7 @@ func TestNamespaceSettingsAreComplete(t *testing.T) {
 }
 
 func TestInheritance(t *testing.T) {
-	plain := namespaceWith(t, unusualSettings(t, "conditional", "proposer-region"))
+	plain := namespaceWith(t, unusualSettings(t, "conditional", "proposer-region", "reads"))
 	conditional := namespaceWith(t, unusualSettings(t, "w", "r"))
 	small := defaultsOf("a", 1)
 	throttled := namespaceWith(t, NamespaceSettings{MaxRatePerNode: new(uint64(100))})
@@ -122,14 +122,14 @@ func TestInheritance(t *testing.T) {
 		"restore": {plain.Inherited(ForRestore), []string{"conditional", "partition", "n", "w", "r", "read-repair", "repair-chance", "hints", "ttl",
 			"reporting", "reporting-copies", "reporting-timeout", "audit"}},
 		"restore, conditional": {conditional.Inherited(ForRestore), []string{"conditional", "partition", "n", "read-repair", "repair-chance", "hints", "ttl",
-			"reporting", "reporting-copies", "reporting-timeout", "audit", "proposer-region"}},
+			"reporting", "reporting-copies", "reporting-timeout", "audit", "proposer-region", "reads"}},
 		"restore, automatic N":  {small.Inherited(ForRestore), []string{"conditional", "w", "r", "read-repair", "repair-chance", "hints", "ttl", "audit"}},
 		"restore, with records": {plain.InheritedAt(ForRestore, AfterRecords), []string{"feed", "feed-values"}},
 		"restore, at the end":   {plain.InheritedAt(ForRestore, AtTheEnd), []string{"max-bytes", "when-full", "max-rate-per-node"}},
 		"restore, one limit":    {throttled.InheritedAt(ForRestore, AtTheEnd), []string{"max-bytes", "when-full", "max-rate-per-node"}},
 		"restore, no limits":    {small.InheritedAt(ForRestore, AfterRecords, AtTheEnd), nil},
 		"standby": {conditional.Inherited(ForStandby), []string{"conditional", "partition", "read-repair", "repair-chance", "hints", "ttl", "audit",
-			"feed", "feed-values", "max-bytes", "when-full", "max-rate-per-node"}},
+			"feed", "feed-values", "reads", "max-bytes", "when-full", "max-rate-per-node"}},
 		"link": {plain.Inherited(ForLink), []string{"partition", "ttl"}},
 	} {
 		if got := namesIn(c.got); !slices.Equal(got, c.want) {

@@ -28,6 +28,8 @@ const (
 	VersionConditions = VersionConversions
 	// VersionExpiries: logs may have traces of expired values, and notes the expiries that transactions have averted.
 	VersionExpiries = VersionConversions
+	// VersionLocalReads: orchestrators and nodes know Namespace.LocalReads.
+	VersionLocalReads = VersionConversions
 	// MaxVersion is the highest one that this software supports.
 	MaxVersion = VersionConversions
 )

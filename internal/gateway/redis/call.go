@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/cluster"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
@@ -28,6 +29,10 @@ type call struct {
 	// reserved is set if the memory for the reply was taken before the command ran.
 	reserved bool
 	wrote    []written
+	// writtenAt is the timestamp of what its program has written, or 0 if that is not known.
+	writtenAt hlc.Timestamp
+	// hasTransaction is set if it runs a pipeline with a MULTI.
+	hasTransaction bool
 	// script is the hash of the script that the command runs.
 	script string
 	// aborted is set if the command was ended at a limit.

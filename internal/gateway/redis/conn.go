@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/localread"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/sentinel"
 	"github.com/kvasirdb/kvasir/internal/gateway/redis/tracking"
@@ -54,6 +55,7 @@ type conn struct {
 	// the namespace that they were in before.
 	selectFailed bool
 	writes       writes
+	session      localread.Session
 	imports      hashImports
 	// queue is set between MULTI and EXEC.
 	queue *queue

@@ -134,9 +134,7 @@ func (r *directRows) Get(key []byte) (engine.Row, error) {
 }
 
 func (c *call) read(key []byte) (v client.Value, _ error) {
-	done, err := c.allowed(func() *kvv1.SessionCall {
-		return &kvv1.SessionCall{Request: &kvv1.SessionCall_Get{Get: &kvv1.GetRequest{Namespace: c.namespace, Key: key}}}
-	})
+	done, err := c.allowed(func() *kvv1.SessionCall { return getRequest(c.namespace, key) })
 	switch {
 	case err != nil:
 		return v, err
@@ -277,6 +275,9 @@ func (c *call) write(op *engine.Operation, options []client.CallOption) error {
 	}
 	op.Number = n.Value
 	c.note(op.Key, n.Receipt, err)
+	if op.Verb == engine.Expire { // the receipt has the version of the value
+		c.writtenAt = 0
+	}
 	done(err)
 	return err
 }

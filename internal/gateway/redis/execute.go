@@ -113,6 +113,9 @@ func (c *call) replyOf(r engine.Result, err error) any {
 
 // execute runs a program by its plan.
 func (c *call) execute(p *engine.Program, f engine.Footprint) (engine.Result, error) {
+	if r, served, err := c.readLocally(p, f); served {
+		return r, err
+	}
 	ns := c.cfg.Topology().Namespace(c.namespace)
 	paths := plan(p, f, ns)
 	if paths[0] == direct && len(f.Keys) == 1 && !f.Any.Has(engine.Writes) && c.ahead == nil && ns != nil && ns.IsRow(f.Keys[0]) && c.cfg.SharesReads(ns, f.Keys[0]) {
@@ -143,6 +146,10 @@ func replaced(err error) bool {
 
 // executeBy returns the result of a program that has taken effect, and sends its messages and hints.
 func (c *call) executeBy(paths []path, p *engine.Program, f engine.Footprint) (r engine.Result, err error) {
+	if f.Any.Has(engine.Writes) {
+		c.writtenAt = 0
+		defer func() { c.noteForLocalReads(f, r.Written) }()
+	}
 	if paths[0] == direct {
 		r, err = c.directly(p, f)
 	} else {
@@ -259,6 +266,10 @@ func (c *call) request(p *engine.Program, f engine.Footprint) *kvv1.SessionCall 
 		return batchRequest(c.namespace, ops...)
 	}
 	return &kvv1.SessionCall{Request: &kvv1.SessionCall_Commit{Commit: &kvv1.CommitRequest{Namespace: c.namespace, Operations: ops}}}
+}
+
+func getRequest(namespace string, key []byte) *kvv1.SessionCall {
+	return &kvv1.SessionCall{Request: &kvv1.SessionCall_Get{Get: &kvv1.GetRequest{Namespace: namespace, Key: key}}}
 }
 
 func getAllRequest(namespace string, keys [][]byte) *kvv1.SessionCall {

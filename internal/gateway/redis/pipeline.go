@@ -192,6 +192,7 @@ func (u *unit) sizeBytes() (size int) {
 func (w *window) add(u unit) {
 	w.units = append(w.units, u)
 	w.commands += len(u.sent)
+	u.group.hasTransaction = u.group.hasTransaction || len(u.sent) > len(u.runs)
 	u.group.commands = append(u.group.commands, u.runs...)
 }
 
@@ -290,7 +291,11 @@ func (g *group) run(by path) {
 	if by == round && len(g.commands) > 1 && g.joinsShards() && !g.withinPartition(f.Keys) {
 		paths = plan(p, f, g.cfg.Topology().Namespace(g.namespace))
 	}
-	switch r, err := g.executeBy(paths, p, f); {
+	r, served, err := g.readLocally(p, f)
+	if !served {
+		r, err = g.executeBy(paths, p, f)
+	}
+	switch {
 	case err == nil:
 		if g.reply = engine.AppendReply(nil, g.counted(r.Reply), g.resp3); g.late {
 			g.unanswered = errNoRoom

@@ -60,6 +60,7 @@ type Config struct {
 	SentinelAddress, ReplicaAddress, ClusterAddress string
 	// SharesReads is coordinator.Coordinator.SharesReads.
 	SharesReads func(_ *topology.Namespace, key []byte) bool
+	Local       LocalReader
 	// Get serves the gets by which a program reads a snapshot.
 	Get func(context.Context, *kvv1.GetRequest) (*kvv1.GetResponse, error)
 	// ReadWhole is coordinator.Coordinator.ReadWhole.

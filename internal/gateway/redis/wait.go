@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/redis/engine"
 )
 
@@ -46,8 +47,11 @@ func (w *writes) add(more []written) {
 	}
 }
 
-// note remembers a write for WAIT.
+// note remembers a write for WAIT and for local reads.
 func (c *call) note(key []byte, r client.Receipt, err error) {
+	if err == nil {
+		c.writtenAt = hlc.Timestamp(r.Version.Timestamp)
+	}
 	if err == nil && r.Acknowledged < r.N {
 		c.wrote = append(c.wrote, written{c.namespace, bytes.Clone(key), r.Version, r.Acknowledged, r.N})
 	}

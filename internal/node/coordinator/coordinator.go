@@ -52,6 +52,8 @@ type Config struct {
 	// Evict asks the orchestrators to evict a copy that writes wait for. It does not block,
 	// and is called repeatedly.
 	Evict func(Laggard)
+	// BootClock is boottime.Now. Only namespaces with local reads need it.
+	BootClock func() time.Duration
 	// Refuse returns why the node must not serve now, or nil.
 	Refuse func() error
 	// Stalled returns for how long commits have been waiting for flushes or compactions, 0 if they are not.

@@ -117,6 +117,7 @@ func (o partitionRound) isFlushDue() (due, all bool) {
 
 func (o partitionRound) accept() error {
 	h, all := o.head, o.rows.flushAll
+	o.announce()
 	if mutant.On("undecided-head-flushed") {
 		_ = o.c.flushRows(&o.run, h.ns, o.prepare.vnode, decidedHead{o.next.Version, o.rows.carried, 0}, false)
 	}

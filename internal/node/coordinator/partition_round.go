@@ -228,6 +228,8 @@ func (o partitionRound) assertFirstPage() {
 }
 
 func (o partitionRound) cache() bool {
+	o.known.rowsMu.Lock()
+	defer o.known.rowsMu.Unlock()
 	o.rows.round.Keep()
 	o.known.certificate, o.known.promise = o.rows.certificate, o.rows.promise
 	return true
@@ -243,6 +245,7 @@ func (o partitionRound) learn() error {
 	h.indexed, h.rewrite, h.large, h.failure = true, false, false, nil
 	o.noteLock()
 	h.noteHolder()
+	o.confirmView()
 	return o.flushBeforeAnswer()
 }
 

@@ -1,6 +1,9 @@
 package coordinator
 
-import "github.com/kvasirdb/kvasir/internal/core/hlc"
+import (
+	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
+)
 
 // Now returns the time of the cluster by which the members of compound values have expired, in milliseconds since 1970. It stands still
 // while the program runs, and no row that the program finds has expired by then.
@@ -15,6 +18,9 @@ func (tx *Tx) Now() (int64, error) {
 		now = rows.rows.round.NowMillis()
 	case largeTx:
 		now = rows.NowMillis()
+	case *localTx:
+		rows.End(caspaxos.Declined)
+		return 0, errProgramEnded
 	}
 	if clock.Passed(hlc.At(now)) {
 		return now, nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/localread"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -27,6 +28,9 @@ type knownRegister struct {
 	// rows are those of a partition. certificate and promise are as in rowReader.
 	rows                 partition.Cache
 	certificate, promise hlc.Timestamp
+	// view says which local reads the rows may answer. The proposer holds rowsMu while it changes them.
+	view   localread.View
+	rowsMu sync.RWMutex
 
 	// The rest belongs to knownRegisters.
 	at        namespacedKey
@@ -37,7 +41,23 @@ type knownRegister struct {
 }
 
 func (k *knownRegister) forget() {
+	k.view.Close()
+	k.rowsMu.Lock()
+	defer k.rowsMu.Unlock()
 	k.Last, k.chainable, k.rows, k.certificate, k.promise = caspaxos.Last{}, false, partition.Cache{}, 0, 0
+}
+
+// Row implements localread.Cache.
+func (k *knownRegister) Row(key []byte) ([]byte, bool) {
+	k.rowsMu.RLock()
+	defer k.rowsMu.RUnlock()
+	return k.rows.Row(key)
+}
+
+func (k *knownRegister) shrinkRows(sizeBytes int) {
+	k.rowsMu.Lock()
+	defer k.rowsMu.Unlock()
+	k.rows.Shrink(sizeBytes)
 }
 
 // checkEpoch forgets a round whose majority may no longer be one.
@@ -83,6 +103,13 @@ func (all *knownRegisters) get(at namespacedKey) *knownRegister {
 	return &knownRegister{at: at}
 }
 
+// find returns what is known of a register, or nil. Only its proposer may use more of that than the view and Row.
+func (all *knownRegisters) find(at namespacedKey) *knownRegister {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return all.byKey[at]
+}
+
 // keep counts the memory of a register after a round, or drops it unless it is worth that.
 func (all *knownRegisters) keep(k *knownRegister, worthIt bool) {
 	now, fixed := time.Now(), int64(knownBytes+len(k.at.key)+len(k.Record.Payload)+len(k.Record.Fields))
@@ -96,7 +123,8 @@ func (all *knownRegisters) keep(k *knownRegister, worthIt bool) {
 	}
 	all.evict(fixed+int64(k.rows.SizeBytes()), now)
 	room := min(all.limit, maxKnownBytes) - all.sizeBytes - fixed
-	if k.rows.Shrink(int(room)); room >= 0 {
+	k.shrinkRows(int(room))
+	if room >= 0 {
 		k.sizeBytes, k.usedAt, k.element = fixed+int64(k.rows.SizeBytes()), now, all.byUse.PushFront(k)
 		all.byKey[k.at], all.sizeBytes, k.quiet = k, all.sizeBytes+k.sizeBytes, !k.Record.IsOpenHead()
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/localread"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/partition/workspace"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -78,7 +79,14 @@ func (q *commitRequest) commitInRound(r *run, tx *txnAttempt) (*kvv1.CommitRespo
 // transaction across these, unless its only key is the head of one. If the program is declined, the reply is nil, and nothing was written. commands is
 // how many a client has sent, or 0 for work of the node itself.
 // REQUIRES: the namespace is conditional.
-func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) (reply []byte, _ *kvv1.Receipt, err error) {
+func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool) ([]byte, *kvv1.Receipt, error) {
+	return c.runProgram(ctx, ns, keys, program, commands, readOnly, nil)
+}
+
+// runProgram is Run. With a session, it first tries a local read.
+func (c *Coordinator) runProgram(ctx context.Context, ns *topology.Namespace, keys [][]byte, program []byte, commands int, readOnly bool,
+	session *localread.Session,
+) (reply []byte, _ *kvv1.Receipt, err error) {
 	if commands > 0 && !readOnly && ns.Feed.On() {
 		if err := c.Admission.AwaitThrottle(ctx, ns.ID, max(commands, len(keys)), len(program)); err != nil {
 			return nil, nil, err
@@ -128,6 +136,11 @@ func (c *Coordinator) Run(ctx context.Context, ns *topology.Namespace, keys [][]
 		}
 		if !ns.Partition.Reserves(key) {
 			c.noteKey(ns, key, !readOnly)
+		}
+	}
+	if session != nil {
+		if reply := c.readLocally(ctx, ns, register, program, session); reply != nil {
+			return reply, nil, nil
 		}
 	}
 	if program, err = c.shortened(ctx, ns, register, program); err != nil {

@@ -42,6 +42,8 @@ type paxosRound struct {
 	stands bool
 	// atCopies is set once the copies for reports have the record.
 	atCopies bool
+	// bootTime is when the round began, if its namespace has local reads.
+	bootTime time.Duration
 }
 
 // errLateBallot ends a round whose node has paused before it chose the ballot. The next round begins without the changes that are late.
@@ -52,6 +54,9 @@ func (r *proposer) newRound(t *topology.Topology, ns *topology.Namespace) (_ *pa
 	c := r.c
 	r.began = time.Now()
 	o := &paxosRound{proposer: r, asked: make([]caspaxos.Change, len(r.changes)), versions: make([]record.Version, len(r.changes))}
+	if ns.LocalReads {
+		o.bootTime = c.cfg.BootClock()
+	}
 	var tr *trace
 	for i, change := range r.changes {
 		if o.versions[i], err = c.newVersion(&r.run, time.Time{}); err != nil {
@@ -87,6 +92,7 @@ func (o *paxosRound) execute() error {
 	chained := o.mayChain() && !own.needsPrepare()
 	o.known.chainable = false
 	if err := o.decide(own, chained); err != nil {
+		o.known.view.Close()
 		return o.chainError(err)
 	}
 	o.known.took = time.Since(o.began)

@@ -212,6 +212,7 @@ type roundMetrics struct {
 	// transactions counts them by what became of them, ended the locks that somebody else had to end.
 	transactions, ended           *prometheus.CounterVec
 	failedFlushes, large, chained prometheus.Counter
+	localReads                    prometheus.Counter
 	crossBatches                  prometheus.Histogram
 }
 
@@ -235,8 +236,9 @@ func newRoundMetrics(reg prometheus.Registerer) *roundMetrics {
 			Help: "Commands, scripts and transactions that shared one transaction across shards, which this node has coordinated.",
 		}),
 		chained:       prometheus.NewCounter(opts("chained_rounds_total", "Consensus rounds that skipped the prepare phase, because they followed a round of the same node.")),
+		localReads:    prometheus.NewCounter(opts("local_reads_total", "Redis commands and pipelines that the proposer has answered from its cache, without a round trip.")),
 		failedFlushes: prometheus.NewCounter(opts("failed_flushes_total", "Failed background attempts to store the rows that a partition's head record holds. The head record keeps the rows.")),
 	}
-	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes, m.large, m.chained, m.crossBatches)
+	reg.MustRegister(m.requests, m.count, m.refusals, m.settled, m.transactions, m.ended, m.failedFlushes, m.large, m.chained, m.localReads, m.crossBatches)
 	return m
 }

@@ -25,7 +25,7 @@ func NamespaceDocIn(t *topology.Topology, ns *topology.Namespace) display.Object
 // These are the orders of the fields in JSON, and of the lines of kvctl namespace show. A setting that is missing here comes last.
 var (
 	docOrder = strings.Fields(`name id n w r w_needs r_needs strength read_repair repair_chance hints ttl_ms changed_epoch also_n also_w also_r
-		reporting reporting_copies reporting_timeout_ms audit conditional partition feed_ms feed_values read_only proposer_region
+		reporting reporting_copies reporting_timeout_ms audit conditional partition feed_ms feed_values read_only proposer_region local_reads
 		kind standby_role standby_peer`)
 	lineOrder = []string{
 		"name", "kind", "N", "W", "R", "reads are", "read repair", "hints", "TTL", "reporting", "audit", "feed", "changed in epoch",
@@ -82,6 +82,9 @@ func NamespaceFields(ns *topology.Namespace, growth string) []string {
 
 // ReadsText says what reads of a namespace promise.
 func ReadsText(ns *topology.Namespace) string {
+	if ns.LocalReads && ns.HasHeads() {
+		return "linearizable, or local for Redis clients"
+	}
 	if ns.Conditional {
 		return "linearizable"
 	}

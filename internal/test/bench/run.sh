@@ -7,7 +7,7 @@ export KVASIR_BIN="$BIN"
 
 list() {
 	cat <<'END'
-make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first fifteen.
+make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first sixteen.
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
@@ -18,6 +18,7 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
                MEMBERS=1000000 JOBS=10000000 ROUNDS=3
   rounds       linearizable requests beside Redis and etcd, on loopback and with 1 ms between replicas
                PARTS=redis,wait,etcd,before BEFORE=other-bin ROUNDS=3
+  localreads   linearizable and local reads beside Redis, on loopback and with 1 ms between replicas; ROUNDS=3
   transfers    sixteen payers and one merchant, with and without a check of the balance, beside etcd and PostgreSQL; needs root
                ROUNDS=5 DURATION=5s
   neighbours   a quiet queue beside a busy namespace, and gets and puts of one namespace beside another version
@@ -86,6 +87,7 @@ large)
 partitions) peers "PARTS ROWS ROUNDS DURATION BEFORE" partitions -picture $pictures/partitions.png ;;
 collections) servers='' peers "MEMBERS JOBS ROUNDS" collections -picture $pictures/collections.png ;;
 rounds) internal/test/install.sh redis-server redis-tools && peers "PARTS BEFORE ROUNDS" rounds -picture $pictures/rounds.png ;;
+localreads) internal/test/install.sh redis-server redis-tools && servers='' peers ROUNDS localreads ;;
 transfers)
 	ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || internal/test/install.sh postgresql
 	peers "ROUNDS DURATION" transfers ;;

@@ -101,6 +101,9 @@ const (
 	// none, and a get of several keys shows them as they were at one such moment.
 	Serializable Name = "Serializable"
 
+	// BoundedStaleness: a local read sees the writes of its connection, and all writes that were acknowledged a second before it began.
+	BoundedStaleness Name = "BoundedStaleness"
+
 	// WatchMissesNothing: when a watch tells a watermark, it has told every acknowledged write up to that
 	// time, or a later one of its key.
 	WatchMissesNothing Name = "WatchMissesNothing"

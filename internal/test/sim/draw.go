@@ -32,6 +32,7 @@ const (
 	Fields      Feature = "fields"
 	Shards      Feature = "shards"
 	Tables      Feature = "tables"
+	LocalReads  Feature = "local-reads"
 )
 
 // entry is a feature in the draw.
@@ -69,6 +70,7 @@ func entries() []entry {
 		{feature: Fields, percent: 35},
 		{feature: Shards, percent: 35},
 		{feature: Tables, percent: 35},
+		{feature: LocalReads, percent: 35},
 	}
 }
 

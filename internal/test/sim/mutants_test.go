@@ -336,6 +336,12 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"shard-lock-not-logged", "the watermark passes a locked shard", "sim", "TestAWatchWaitsForALockedSecondary"},
 	{"snapshot-without-decision", "a snapshot lacks the writes that a secondary has not got yet", "sim", "TestASnapshotHasTheWritesOfALockedSecondary"},
 	{"lock-waits-long", "a transaction keeps its shards locked while it waits for a further one", "sim", "TestATransactionThatWaitsForAShardFreesItsOthers"},
+	// These break rules of internal/core/localread/DESIGN.md.
+	{"local-read-passes-a-lock", "a local read answers while a transaction has locked the shard", "sim", "TestALocalReadWaitsForALockedShard"},
+	{"local-read-outlives-its-confirmation", "a proposer answers although it has heard no majority for long", "localread", "TestModel"},
+	{"local-read-misses-own-write", "a connection misses a write that another node has proposed for it", "localread", "TestModel"},
+	{"local-read-passes-a-proposal", "a local read misses a write that a majority has accepted", "localread", "TestModel"},
+	{"local-read-mixes-rounds", "a local read has rows of two rounds", "localread", "TestModel"},
 	// These break rules of internal/core/partition/CLEARING.md.
 	{"carried-tombstones-ignored", "a flush counts only once its range tombstones are stored", "partition", "TestRangeTombstonesCountWhileOnlyTheHeadHasThem"},
 	{"range-tombstones-forgotten", "a replica forgets a flush at a restart", "storage", "TestRangeTombstonesHideRowsAfterARestart"},

@@ -122,6 +122,9 @@ func (r *run) openTenant(rng *rand.Rand, p purpose) bool {
 	if p == scratch && rng.IntN(4) > 0 {
 		rule, conditional = "none", true
 	}
+	if t.hasLocalReads() && rng.IntN(4) > 0 {
+		conditional = true
+	}
 	flags := "--n 3 --partition " + rule
 	if conditional {
 		flags = "--n 3 --conditional --partition " + r.mostlySharded(rng, rule)
@@ -129,6 +132,9 @@ func (r *run) openTenant(rng *rand.Rand, p purpose) bool {
 	hasFeed := p == mail || rng.IntN(3) > 0
 	if hasFeed {
 		flags += " --feed " + oneOf(rng, "1m", "10m")
+	}
+	if t.hasLocalReads() {
+		flags += " --reads local"
 	}
 	if p == cache {
 		flags += fmt.Sprint(" --when-full evict --max-bytes ", cacheBytes)

@@ -40,6 +40,10 @@ func (t *tenant) startClients(rng *rand.Rand) {
 	}
 	t.startTeller(fork())
 	t.startRenamer(fork())
+	if t.hasLocalReads() {
+		t.startDresser(fork())
+		t.startPasserBy(fork())
+	}
 	for i := 0; i < movers && t.hasLists; i++ {
 		t.startMover(fork(), i)
 	}
@@ -130,7 +134,7 @@ func (t *tenant) read(at *site, p protocol, key string) bool {
 	if err != nil || !metPrimary() {
 		return err == nil
 	}
-	if wrong := t.ledger.wrong(key, value, since(began)); wrong != "" {
+	if wrong := t.ledger.wrong(key, value, since(began.Add(-t.staleness(p)))); wrong != "" {
 		t.r.history.violate(invariant.StrongReads, "in %s of %s, %s", t.name, at.name, wrong)
 	}
 	if value == "" && t.ledger.evicts {

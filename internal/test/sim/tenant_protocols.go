@@ -215,6 +215,8 @@ type respProtocol struct {
 	conn      *resp.Conn
 	// connected is the site of conn.
 	connected *site
+	// endpoint, unless it is nil, chooses the node.
+	endpoint func(*site) string
 }
 
 func (p *respProtocol) connect(at *site) error {
@@ -224,7 +226,11 @@ func (p *respProtocol) connect(at *site) error {
 	p.close()
 	ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 	defer cancel()
-	conn, err := at.dial(ctx, hostOf(oneOf(p.rng, at.Endpoints()...))+redisPort)
+	endpoint := oneOf(p.rng, at.Endpoints()...)
+	if p.endpoint != nil {
+		endpoint = p.endpoint(at)
+	}
+	conn, err := at.dial(ctx, hostOf(endpoint)+redisPort)
 	if err != nil {
 		return err
 	}

@@ -52,7 +52,7 @@ func run(ctx context.Context, args []string) error {
 	commands := map[string]func(context.Context, []string) error{
 		feedCommand: measureFeeds, largeCommand: measureLarge, partitionsCommand: measurePartitions,
 		"collections": measureCollections, "backlog": measureBacklog, "queues": measureQueues, "regions": measureRegions,
-		"nodes": measureNodes, "loads": measureLoads, "rounds": measureRounds, "neighbours": measureNeighbours, asynqCommand: runAsynq,
+		"nodes": measureNodes, "loads": measureLoads, "rounds": measureRounds, "localreads": measureLocalReads, "neighbours": measureNeighbours, asynqCommand: runAsynq,
 		"slowdisk": measureSlowDisk, "shards": measureShards, "transfers": measureTransfers,
 	}
 	if len(args) > 0 && commands[args[0]] != nil {

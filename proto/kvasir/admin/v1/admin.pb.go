@@ -2051,7 +2051,9 @@ type NamespaceSettings struct {
 	MaxRatePerNode *uint64 `protobuf:"varint,21,opt,name=max_rate_per_node,json=maxRatePerNode,proto3,oneof" json:"max_rate_per_node,omitempty"`
 	// n grows to 3 with the cluster, as in a namespace that was created without n. If n is given,
 	// too, it holds only until then.
-	AutomaticN    bool `protobuf:"varint,22,opt,name=automatic_n,json=automaticN,proto3" json:"automatic_n,omitempty"`
+	AutomaticN bool `protobuf:"varint,22,opt,name=automatic_n,json=automaticN,proto3" json:"automatic_n,omitempty"`
+	// See kvasir.topology.v1.Namespace.
+	LocalReads    *bool `protobuf:"varint,23,opt,name=local_reads,json=localReads,proto3,oneof" json:"local_reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2236,6 +2238,13 @@ func (x *NamespaceSettings) GetMaxRatePerNode() uint64 {
 func (x *NamespaceSettings) GetAutomaticN() bool {
 	if x != nil {
 		return x.AutomaticN
+	}
+	return false
+}
+
+func (x *NamespaceSettings) GetLocalReads() bool {
+	if x != nil && x.LocalReads != nil {
+		return *x.LocalReads
 	}
 	return false
 }
@@ -8188,7 +8197,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06region\x18\x10 \x01(\tR\x06region\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
-	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xf4\t\n" +
+	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xaa\n" +
+	"\n" +
 	"\x11NamespaceSettings\x12\x11\n" +
 	"\x01n\x18\x01 \x01(\rH\x00R\x01n\x88\x01\x01\x12&\n" +
 	"\fwrite_quorum\x18\x02 \x01(\tH\x01R\vwriteQuorum\x88\x01\x01\x12$\n" +
@@ -8217,7 +8227,9 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x05evict\x18\x14 \x01(\bH\x13R\x05evict\x88\x01\x01\x12.\n" +
 	"\x11max_rate_per_node\x18\x15 \x01(\x04H\x14R\x0emaxRatePerNode\x88\x01\x01\x12\x1f\n" +
 	"\vautomatic_n\x18\x16 \x01(\bR\n" +
-	"automaticNB\x04\n" +
+	"automaticN\x12$\n" +
+	"\vlocal_reads\x18\x17 \x01(\bH\x15R\n" +
+	"localReads\x88\x01\x01B\x04\n" +
 	"\x02_nB\x0f\n" +
 	"\r_write_quorumB\x0e\n" +
 	"\f_read_quorumB\x0e\n" +
@@ -8242,7 +8254,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"_max_bytesB\b\n" +
 	"\x06_evictB\x14\n" +
-	"\x12_max_rate_per_node\"l\n" +
+	"\x12_max_rate_per_nodeB\x0e\n" +
+	"\f_local_reads\"l\n" +
 	"\x16CreateNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
 	"\bsettings\x18\x02 \x01(\v2\".kvasir.admin.v1.NamespaceSettingsR\bsettings\"\x88\x01\n" +

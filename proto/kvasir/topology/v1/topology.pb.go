@@ -1227,7 +1227,9 @@ type Namespace struct {
 	// request to any node.
 	Shards uint32 `protobuf:"varint,35,opt,name=shards,proto3" json:"shards,omitempty"`
 	// The vnode of each shard.
-	ShardVnodes   []uint32 `protobuf:"varint,36,rep,packed,name=shard_vnodes,json=shardVnodes,proto3" json:"shard_vnodes,omitempty"`
+	ShardVnodes []uint32 `protobuf:"varint,36,rep,packed,name=shard_vnodes,json=shardVnodes,proto3" json:"shard_vnodes,omitempty"`
+	// The proposer of a partition answers the reads of Redis clients without a round trip.
+	LocalReads    bool `protobuf:"varint,37,opt,name=local_reads,json=localReads,proto3" json:"local_reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1512,6 +1514,13 @@ func (x *Namespace) GetShardVnodes() []uint32 {
 		return x.ShardVnodes
 	}
 	return nil
+}
+
+func (x *Namespace) GetLocalReads() bool {
+	if x != nil {
+		return x.LocalReads
+	}
+	return false
 }
 
 // Standby is the role of a namespace in a pair with one of another cluster.
@@ -3800,7 +3809,7 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x123\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1d.kvasir.topology.v1.CopyStateR\x05state\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x06R\x05since\"\xa6\n" +
+	"\x05since\x18\x04 \x01(\x06R\x05since\"\xc7\n" +
 	"\n" +
 	"\tNamespace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
@@ -3842,7 +3851,9 @@ const file_kvasir_topology_v1_topology_proto_rawDesc = "" +
 	"\astandby\x18! \x01(\v2\x1b.kvasir.topology.v1.StandbyR\astandby\x126\n" +
 	"\bn_choice\x18\" \x01(\x0e2\x1b.kvasir.topology.v1.NChoiceR\anChoice\x12\x16\n" +
 	"\x06shards\x18# \x01(\rR\x06shards\x12!\n" +
-	"\fshard_vnodes\x18$ \x03(\rR\vshardVnodes\"\xcb\x01\n" +
+	"\fshard_vnodes\x18$ \x03(\rR\vshardVnodes\x12\x1f\n" +
+	"\vlocal_reads\x18% \x01(\bR\n" +
+	"localReads\"\xcb\x01\n" +
 	"\aStandby\x124\n" +
 	"\x04role\x18\x01 \x01(\x0e2 .kvasir.topology.v1.Standby.RoleR\x04role\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12\x1e\n" +
