@@ -34,6 +34,7 @@ func (c *call) serveFlush(p *engine.Program, f engine.Footprint) any {
 		_, err = c.executeBy([]path{round}, p, f)
 	} else {
 		err = c.flushByScan(p, f)
+		c.noteForLocalReads(f, nil)
 	}
 	if replaced(err) {
 		return c.serveFlush(p, f)
