@@ -26,7 +26,7 @@ SECURE   ?=
 export GOFLAGS := -gcflags=all=-dwarf=false $(shell $(GO) env GOFLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile compile-simulated test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto reference check-proto image compose-up compose-down test-compose test-console redis-servers test-redis test-sentinel test-cluster-mode test-applications test-redis-suite record-redis test-prometheus bench clean
+.PHONY: help build run test quick-vet quick-tests check release-check repeat format compile compile-simulated test-tools test-processes test-simulated test-deploy test-kubernetes test-packages test-shipped portable packages release lint lint-go lint-languages race overlay sim sim-directed sim-replay sim-unreached sim-long sim-regions sim-mutants day e2e e2e-link chaos fuzz proto reference check-proto image compose-up compose-down test-compose test-console redis-servers test-redis test-sentinel test-cluster-mode test-applications test-redis-suite record-redis test-prometheus bench clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -133,9 +133,12 @@ sim-replay: ## Run each seed of sim and sim-regions twice, and compare the diges
 compile-simulated: overlay
 	@$(MAKE) --no-print-directory compile COMPILE='-overlay $(BIN)/overlay/overlay.json $(SIMULATED)' TAGS=$(TAGS),simulation
 
+sim-directed: SEEDS = 2
+sim-directed: compile-simulated
+	KVASIR_SIM_FIRST=7 KVASIR_SIM_SEEDS=$(SEEDS) KVASIR_SIM_MINUTES=1 $(SIM_TEST) -tags $(TAGS),simulation $(SIMULATED)
+
 # Some tests of other packages need the build of the simulation, for slow disks or for assertions. The last run shows that stock Go can simulate.
-test-simulated: compile-simulated ## Run the directed tests of the simulation, and a few of its seeds
-	KVASIR_SIM_FIRST=7 KVASIR_SIM_SEEDS=2 KVASIR_SIM_MINUTES=1 $(SIM_TEST) -tags $(TAGS),simulation $(SIMULATED)
+test-simulated: sim-directed ## Run the directed tests of the simulation, and a few of its seeds
 	GOTESTSUM_JSONFILE= $(SIM_TEST) -tags $(TAGS),simulation -run '^Test(Replayed|Asserted)' ./internal/node/storage ./internal/core/partition ./client
 	GOTESTSUM_JSONFILE= $(GO_TEST) -run '^TestAMinuteOnStockGo$$' ./internal/test/sim
 
