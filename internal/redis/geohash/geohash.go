@@ -47,10 +47,24 @@ func (p Point) Score() float64 {
 	return float64(interleave(cell(p.Longitude, MaxLongitude), cell(p.Latitude, MaxLatitude)))
 }
 
+// bitsOf converts any score of a sorted set as Redis does on amd64. Go leaves the result to the processor unless the score fits, so two
+// nodes could give different replies.
+func bitsOf(score float64) uint64 {
+	switch {
+	case score >= 1<<64:
+		return 0
+	case score <= math.MinInt64:
+		return 1 << 63
+	case score < 0:
+		return uint64(int64(score))
+	}
+	return uint64(score)
+}
+
 // At returns the middle of the cell that a score stands for.
 func At(score float64) Point {
 	var column, row uint64
-	for z, bit := uint64(score), 0; z > 0; z, bit = z>>2, bit+1 {
+	for z, bit := bitsOf(score), 0; z > 0; z, bit = z>>2, bit+1 {
 		column, row = column|z>>1&1<<bit, row|z&1<<bit
 	}
 	return Point{middle(column, MaxLongitude), middle(row, MaxLatitude)}
