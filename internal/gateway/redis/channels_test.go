@@ -337,7 +337,7 @@ func unordered(args []string, replies []string) []string {
 // Three clients, each at another node, send commands at random, and hear the same as three clients of a redis-server.
 func TestChannelsBesideRedis(t *testing.T) {
 	first, seeds := seedsBesideRedis(t)
-	c, address := startCluster(t, 3), resp.StartRedis(t)
+	c, address := startCluster(t, 3), resp.StartServer(t, redis8.program(t))
 	c.awaitHubs(t)
 	var ours, theirs []*talk
 	for _, gateway := range c.gateways {

@@ -46,7 +46,6 @@ func (c *call) publish(r engine.Result) (reply []byte) {
 			reply, from = engine.AppendReply(append(reply, r.Reply[from:m.At]...), n, c.resp3), m.At
 		}
 	}
-	c.push() // a client gets its own message before the reply
 	return append(reply, r.Reply[from:]...)
 }
 
