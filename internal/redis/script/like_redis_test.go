@@ -127,9 +127,22 @@ func isSameDouble(ours, theirs string) bool {
 	return valueOf(ours) == valueOf(theirs)
 }
 
-// isLikeValkey allows for the two differences between Valkey and Redis. Valkey leaves the hash of the script out of errors. And it seeds the
+// afterZero is what Valkey cuts off a big number, and leadingSpaces what it makes of the line breaks with which an error begins.
+var (
+	afterZero     = regexp.MustCompile(`(\$\d+\r\n|\()([^\r\x00]*)(\x00[^\r]*)?\r\n`)
+	leadingSpaces = regexp.MustCompile(`-ERR +`)
+)
+
+// isLikeValkey allows for the four differences between Valkey and Redis. Valkey ends a big number at a zero byte, and keeps the line breaks
+// at the beginning of an error as spaces. It leaves the hash of the script out of errors. And it seeds the
 // hash of strings, so the order of pairs is random. The scripts about tables show that order in their results, too, and prove nothing there.
 func isLikeValkey(s generated, ours, theirs string) bool {
+	if strings.Contains(s.text, "big_number") {
+		ours, theirs = afterZero.ReplaceAllString(ours, "$2\r\n"), afterZero.ReplaceAllString(theirs, "$2\r\n")
+	}
+	if strings.Contains(s.text, "error_reply") {
+		ours, theirs = leadingSpaces.ReplaceAllString(ours, "-ERR "), leadingSpaces.ReplaceAllString(theirs, "-ERR ")
+	}
 	inAnyOrder := func(reply string) []byte { return slices.Sorted(slices.Values([]byte(reply))) }
 	return s.kind == "tables" || isSameDouble(ours, theirs) || slices.Equal(inAnyOrder(hash.ReplaceAllString(ours, "script:")), inAnyOrder(theirs))
 }
