@@ -24,10 +24,13 @@ $serve = function (RedisCluster $client, string $request, string ...$keys): arra
 $client = null;
 while ($line = trim((string) fgets(STDIN))) {
     try {
+        if (str_starts_with($line, 'scan')) {
+            $client = null; // _masters() keeps listing a master that has failed, and its successor would be scanned twice
+        }
         $client ??= new RedisCluster(null, $seeds, 2, 2);
         echo implode(' ', $serve($client, ...explode(' ', $line))), "\n";
     } catch (RedisClusterException $error) {
         echo 'error: ', $error->getMessage(), "\n";
-        $client = null; // _masters() keeps listing a master that has failed
+        $client = null;
     }
 }
