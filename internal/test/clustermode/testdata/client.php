@@ -25,7 +25,7 @@ $client = null;
 while ($line = trim((string) fgets(STDIN))) {
     try {
         if (str_starts_with($line, 'scan')) {
-            $client = null; // _masters() keeps listing a master that has failed, and its successor would be scanned twice
+            $client = null; // _masters() keeps listing a failed master, whose successor would be scanned twice
         }
         $client ??= new RedisCluster(null, $seeds, 2, 2);
         echo implode(' ', $serve($client, ...explode(' ', $line))), "\n";
