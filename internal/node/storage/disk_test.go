@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/await"
 	"github.com/kvasirdb/kvasir/internal/test/harness/faultfs"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
@@ -100,11 +101,12 @@ func TestFullDisk(t *testing.T) {
 				t.Error("records are taken although nothing is free")
 			}
 			disk.resize(128 << 20)
-			s.Disk.Check()
-			if s.Disk.RefusesRecords() != "" || !s.Disk.hasBallast() {
-				t.Fatalf("refuses with half of the disk free: %s", s.Disk.RefusesRecords())
-			}
-			put(t, s, write("more", value(1, "x")))
+			// A flush that has found the disk full may say so only after a check. A node checks again a second later.
+			await.Until(t, "the store takes a record, and has its ballast", func() bool {
+				s.Disk.Check()
+				c, err := s.Apply([]Write{write("more", value(1, "x"))}, nil)
+				return err == nil && c.Wait() == nil && s.Disk.hasBallast()
+			})
 			closeStore(t, s)
 			s = open(t, fs)
 			defer closeStore(t, s)
