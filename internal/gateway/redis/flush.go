@@ -34,7 +34,6 @@ func (c *call) serveFlush(p *engine.Program, f engine.Footprint) any {
 		_, err = c.executeBy([]path{round}, p, f)
 	} else {
 		err = c.flushByScan(p, f)
-		c.noteForLocalReads(f, nil)
 	}
 	if replaced(err) {
 		return c.serveFlush(p, f)
@@ -69,6 +68,7 @@ func (c *call) flushByScan(p *engine.Program, f engine.Footprint) (err error) {
 		return err
 	}
 	defer func() { done(err) }()
+	defer c.noteForLocalReads(f, nil)
 	if c.slots != nil && c.slots.Count() == 0 {
 		return nil
 	}
