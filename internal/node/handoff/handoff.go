@@ -205,8 +205,10 @@ func pause(ctx context.Context, d time.Duration) {
 
 // expire discards the hints of a target that is down and will not need them, or that are too old.
 func (r *Replayer) expire(t *topology.Topology, target uint64) error {
+	// Deleted hints stay in the tables until a compaction, so each batch continues after the last one.
+	var after uint64
 	for few := 1; ; few = maxReplayHints { // usually even the oldest one has not expired
-		hints, err := r.cfg.Hints.Take(target, 0, few, maxReplayBytes)
+		hints, err := r.cfg.Hints.Take(target, after, few, maxReplayBytes)
 		if err != nil {
 			return err
 		}
@@ -214,6 +216,7 @@ func (r *Replayer) expire(t *topology.Topology, target uint64) error {
 		if err != nil || len(wanted) > 0 || len(hints) == 0 {
 			return err // the others are younger
 		}
+		after = hints[len(hints)-1].Seq
 	}
 }
 

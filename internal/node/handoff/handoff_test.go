@@ -432,3 +432,31 @@ func TestReplayIsPaced(t *testing.T) {
 		})
 	})
 }
+
+// Deleted hints stay in the tables until a compaction, so a search from the start would pass all of them again for each batch.
+func TestExpiringHintsAreReadOnce(t *testing.T) {
+	run(t, func(b *bench) {
+		const count = 10_000
+		b.hints.SetBounds(replica.HintBounds{Bytes: 64 << 20, Count: count, Age: 10 * time.Second})
+		writes := make([]storage.Write, count)
+		for i := range writes {
+			writes[i] = in(1, 0, fmt.Sprint("key", i))
+			writes[i].Record = value(1000)
+		}
+		b.hints.Keep(2, writes, func(bool) {})
+		time.Sleep(time.Second)
+		b.powerCut() // this moves them into tables
+		blocksRead := func() int64 {
+			cache := b.store.Metrics().BlockCache
+			return cache.Hits + cache.Misses
+		}
+		onePass := blocksRead() // the start has read all hints
+		time.Sleep(time.Minute)
+		if expired := b.hints.Totals().Lost[replica.LossExpired]; expired != count {
+			b.Fatalf("%d hints have expired, want %d", expired, count)
+		}
+		if read := blocksRead() - onePass; read > 2*onePass {
+			b.Errorf("%d blocks were read, and one pass reads %d", read, onePass)
+		}
+	})
+}
