@@ -159,8 +159,16 @@ func rebalance(s *clusterstate.State, v view) *topologyv1.Command {
 		return startOperation(s, op, "rebalance", "", fmt.Sprintf("%d vnodes have replicas in fewer zones than they could, and %d after %d moves: %s", crowded, left, len(moves), op.Title))
 	}
 	// A gain of less than half the threshold is not worth the moves, and might lead to another
-	// rebalance soon.
-	for i, then := range placement.ShardEvenness(t, next, nodes, held) {
+	// rebalance soon. So might a plan that evens out one measure at the cost of the others.
+	shardsAfter := placement.ShardEvenness(t, next, nodes, held)
+	gain := before - after
+	for i, then := range shardsAfter {
+		gain += shards[i].MaxOverMean - then.MaxOverMean
+	}
+	if gain < r.Threshold/2 {
+		return nil
+	}
+	for i, then := range shardsAfter {
 		if now := shards[i]; isUneven(now) && now.MaxOverMean-then.MaxOverMean >= r.Threshold/2 {
 			op.Title = "shards are spread better"
 			return startOperation(s, op, "rebalance", "", fmt.Sprintf("a node has %.0f%% more of a sharded namespace than the mean, and %.0f%% after %d moves: %s",

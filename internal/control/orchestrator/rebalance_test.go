@@ -2,12 +2,15 @@ package orchestrator
 
 import (
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/control/placement"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	topologyv1 "github.com/kvasirdb/kvasir/proto/kvasir/topology/v1"
 )
@@ -130,4 +133,58 @@ func TestRebalanceByBytes(t *testing.T) {
 	if after := above(); before < 0.2 || after > before/2 {
 		t.Errorf("a node has %.2f above the mean, and had %.2f: %s", after, before, strings.Join(did, "\n"))
 	}
+}
+
+// With few large shards, a plan that evens out one namespace may leave the others, and the bytes of the nodes, much less even.
+func TestNoRebalanceMakesTheClusterLessEven(t *testing.T) {
+	founded, _ := ringOfVnodes(t, 6, 32)
+	founded = setSettings(t, founded, func(set *topology.Settings) { set.Rebalance.Policy = topology.RebalanceAuto })
+	begun := 0
+	for seed := range uint64(200) {
+		s := *founded
+		var held placement.Holdings
+		s.Topology, held = withRandomShards(founded.Topology, rand.New(rand.NewPCG(seed, 0)))
+		command := rebalance(&s, observed{now: time.Hour, held: held}.view())
+		if command == nil {
+			continue
+		}
+		begun++
+		imbalance := func(a placement.Assignment) (sum float64) {
+			nodes := placement.Members(s.Topology)
+			_, bytes := placement.Spread(s.Topology, a, nodes, held)
+			for _, e := range append(placement.ShardEvenness(s.Topology, a, nodes, held), bytes) {
+				sum += e.MaxOverMean - 1
+			}
+			return sum
+		}
+		ring := placement.Of(s.Topology)
+		before := imbalance(ring)
+		for _, m := range command.GetMutations()[0].GetStartOperation().GetOperation().GetMoves() {
+			ring[m.GetVnode()][m.GetSlot()] = m.GetTo()
+		}
+		if after := imbalance(ring); after >= before {
+			t.Errorf("seed %d: the imbalances add up to %.2f, and to %.2f after the moves", seed, before, after)
+		}
+	}
+	if begun < 20 {
+		t.Errorf("only %d rebalances have begun: the test shows little", begun)
+	}
+}
+
+// withRandomShards adds three sharded namespaces, whose shards differ much in size.
+func withRandomShards(ring *topology.Topology, rng *rand.Rand) (*topology.Topology, placement.Holdings) {
+	t := *ring
+	for id := uint32(10); id < 13; id++ {
+		rule, _ := partition.Sharded(2 + rng.IntN(7))
+		ns := topology.Namespace{ID: id, Name: fmt.Sprint("ns", id), N: 3, Conditional: true, Partition: rule}
+		t.Namespaces = append(slices.Clone(t.Namespaces), t.WithShardsPlaced(ns))
+		t.Reindex()
+	}
+	held := placement.NewHoldings(&t)
+	for i := range t.Namespaces {
+		for _, v := range t.Namespaces[i].ShardVnodes.All() {
+			held[i][v] = 1 << (14 + rng.IntN(12))
+		}
+	}
+	return &t, held
 }
