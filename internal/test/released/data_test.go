@@ -132,7 +132,7 @@ func (c *cluster) resumesWatch(token string) {
 }
 
 // deliversHints waits until the nodes have brought each other the hints that they kept, and fails
-// if they do not.
+// if they do not. A node that starts before its peers may keep and deliver new hints, which do not count.
 func (c *cluster) deliversHints(document string) {
 	c.t.Helper()
 	var kept []struct{ Records int }
@@ -145,25 +145,24 @@ func (c *cluster) deliversHints(document string) {
 	got := 0
 	for end := time.Now().Add(time.Minute); got != want; time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
-			c.t.Fatalf("%d hints were delivered, want the %d that were kept", got, want)
+			c.t.Fatalf("%d old hints were delivered, want the %d that were kept", got, want)
 		}
 		got = 0
 		for _, p := range processes {
 			if p.Role != "orchestrator" {
-				got += c.delivered(p.AdminAddr)
+				metrics := c.scrape(p.AdminAddr)
+				got += c.counter(metrics, "kvasir_hints_delivered_total") - c.counter(metrics, "kvasir_hints_kept_total")
 			}
 		}
 	}
 }
 
-var deliveredHints = regexp.MustCompile(`(?m)^kvasir_hints_delivered_total (\d+)$`)
-
-// delivered returns how many hints a node has delivered since its start.
-func (c *cluster) delivered(adminAddress string) int {
+// counter returns the value of a metric without labels.
+func (c *cluster) counter(metrics []byte, name string) int {
 	c.t.Helper()
-	m := deliveredHints.FindSubmatch(c.scrape(adminAddress))
+	m := regexp.MustCompile(`(?m)^` + name + ` (\d+)$`).FindSubmatch(metrics)
 	if m == nil {
-		c.t.Fatalf("the metrics of %s have no number of delivered hints", adminAddress)
+		c.t.Fatalf("the metrics lack %s", name)
 	}
 	n, err := strconv.Atoi(string(m[1]))
 	if err != nil {
