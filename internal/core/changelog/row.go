@@ -3,6 +3,7 @@
 package changelog
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -164,6 +165,14 @@ func (r *Row) AppendContent(dst []byte) []byte {
 	flags |= flag(r.Trace, flagTrace) | flag(r.Doubtful, flagDoubtful) | flag(r.ByMembers, flagByMembers)
 	dst = append(binary.BigEndian.AppendUint16(append(dst, format, flags), r.Slots), r.Need)
 	return record.Append(varint.AppendBytes(binary.AppendUvarint(dst, uint64(r.Lock)), r.Note), r.Record)
+}
+
+// Clone returns a copy that does not alias the arguments of Decode.
+func (r *Row) Clone() *Row {
+	own := *r
+	own.Key, own.Note = bytes.Clone(r.Key), bytes.Clone(r.Note)
+	own.Record.Payload = bytes.Clone(r.Record.Payload)
+	return &own
 }
 
 // Decode returns the row that has some content. It aliases its arguments. The error is ErrCorrupt.

@@ -3,6 +3,7 @@ package feed
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -32,6 +33,8 @@ type expiries struct {
 	complete deadline
 	// seen is how far the ordered stream has been applied. The changes up to began are left to the search.
 	seen, began hlc.Timestamp
+	// newest is the latest version that has been applied. It may follow seen: a large program stands at the time of its lock (rule 18).
+	newest hlc.Timestamp
 	// search is nil unless one runs. took is the time of the last one.
 	search *search
 	took   time.Duration
@@ -113,6 +116,7 @@ func (w *watch) track(c *change) {
 	x := w.expiries
 	w.expireUpTo(c.at)
 	x.queue.apply(c, w.heads)
+	x.newest = max(x.newest, c.version.Latest())
 	x.complete = earlier(x.complete, x.queue.limit)
 	if x.search != nil {
 		x.search.touch(c.Key, w.isClearing(c))
@@ -141,7 +145,7 @@ func (w *watch) expireUpTo(t hlc.Timestamp) {
 		for e := x.queue.takeBefore(earlier(end, x.complete)); e != nil; e = x.queue.takeBefore(earlier(end, x.complete)) {
 			w.addExpiry(e, place)
 		}
-		if !w.inOrder || !x.complete.before(end) {
+		if !w.inOrder || !x.complete.before(end) || w.expiryErr != nil {
 			return
 		}
 		w.startSearch()
@@ -209,7 +213,7 @@ func (w *watch) expireBeforeList() error {
 	if x := w.expiries; x != nil {
 		from = earlier(from, earlier(x.complete, deadlineAfter(x.seen)))
 	}
-	w.expiryErr = nil
+	w.expiryErr, w.expiriesListed = nil, w.watermark
 	if err := w.restartExpiries(from, w.watermark); err != nil {
 		return err
 	}
@@ -218,6 +222,9 @@ func (w *watch) expireBeforeList() error {
 	}
 	return w.send(&kvv1.WatchResponse{})
 }
+
+// firstPromised returns the time from which the watch either delivers each expiry, or sends a list because the logs have a gap.
+func (w *watch) firstPromised() hlc.Timestamp { return max(w.expiriesListed, w.baseline) + 1 }
 
 // verifyExpiries removes those unsent expiries that turn out to be false.
 func (w *watch) verifyExpiries() error {
@@ -232,6 +239,9 @@ func (w *watch) verifyExpiries() error {
 		return each(ctx, maps.Values(w.doubtful), func(ctx context.Context, e *expiry) error {
 			expired, err := w.hasExpired(ctx, w.origin, ns, e, w.expiries.seen)
 			e.doubtful = !expired
+			if _, lacking := errors.AsType[*gapError](err); lacking && e.time() < w.firstPromised() {
+				return nil
+			}
 			return err
 		})
 	})

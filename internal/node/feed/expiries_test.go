@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -368,5 +369,38 @@ func TestAnExpiryIsVerifiedWithUnequalLogs(t *testing.T) {
 		c.put("k", "2")
 		c.cut(1)
 		c.resume(token).want(settle, "k expired k=2")
+	})
+}
+
+// The stream has passed all expiries when the logs lose their traces. The watch has had room for only some of them.
+func TestAListFollowsExpiriesThatTheLogsHaveLost(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		for i := range 1500 {
+			c.putFor(20*time.Second, fmt.Sprintf("%04d", i))
+		}
+		time.Sleep(15 * time.Second)
+		token := c.expiriesToken()
+		time.Sleep(20 * time.Second)
+		c.collect()
+		var trim sync.Once
+		s := c.watch(&kvv1.WatchRequest{Expiries: true, UnorderedExpiries: true, Token: token}, func(r *kvv1.WatchResponse) {
+			if len(r.GetChanges()) == 0 {
+				return
+			}
+			trim.Do(func() {
+				for _, n := range c.nodes {
+					c.must(n.store.Logs.Of(1).Trim(hlc.At(time.Now().Add(-5 * time.Second).UnixMilli())))
+				}
+			})
+		})
+		time.Sleep(time.Minute)
+		s.stop()
+		told := strings.Join(s.told, " ")
+		if n := strings.Count(told, "expired"); n == 0 || n == 1500 {
+			c.Fatalf("%d expiries were told: the test shows nothing", n)
+		}
+		if !strings.HasSuffix(told, "[ ]") || strings.Count(told, "[") != 1 {
+			c.Errorf("want one list, after the expiries: ...%s", told[len(told)-40:])
+		}
 	})
 }

@@ -142,7 +142,11 @@ func (q *expiryQueue) apply(c *change, heads bool) {
 		return
 	}
 	for e := q.byKey[string(c.Key)]; e != nil; e = e.next {
-		if e.cancelledBy(c) {
+		switch {
+		case !e.cancelledBy(c):
+		case c.Late && c.version == e.version && c.averted == 0: // it may repeat the write that has preceded a change of the expiry
+			e.doubtful = true
+		default:
 			q.remove(e)
 		}
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
-	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
@@ -40,10 +39,11 @@ type search struct {
 	*Service
 	origin origin
 	keys   selection
-	// position is that of the watch when the search began. Later writes are left to the watch.
-	position hlc.Timestamp
-	began    time.Time
-	cancel   context.CancelFunc
+	// position is that of the watch when the search began. Later writes are left to the watch, but it may have passed some of those up
+	// to newest, and dropped their expiries.
+	position, newest hlc.Timestamp
+	began            time.Time
+	cancel           context.CancelFunc
 	// done is closed when found is complete. Until then the search tries again after each failure.
 	done    chan struct{}
 	failure atomic.Pointer[error]
@@ -52,10 +52,20 @@ type search struct {
 	mu   sync.Mutex
 	// found is guarded by mu.
 	found *expiryQueue
+	// logsBegin is after when the search has read the logs. It is valid once done is closed.
+	logsBegin hlc.Timestamp
 	// touched is a Bloom filter of the keys whose changes the watch has passed meanwhile, or nil. touchedAll is set after range tombstones.
 	// Only the watch uses them.
 	touched    []uint64
 	touchedAll bool
+}
+
+func (w *watch) newSearch(cancel context.CancelFunc) *search {
+	x := w.expiries
+	return &search{
+		Service: w.Service, origin: x.origin, keys: w.keys, position: x.seen, newest: max(x.seen, x.newest), began: time.Now(), cancel: cancel,
+		done: make(chan struct{}), found: newExpiryQueue(x.complete, w.expiryRoom),
+	}
 }
 
 // startSearch begins a search for the expiries that the queue may lack, unless one runs.
@@ -65,10 +75,7 @@ func (w *watch) startSearch() {
 		return
 	}
 	ctx, cancel := context.WithCancel(w.stream.Context())
-	s := &search{
-		Service: w.Service, origin: x.origin, keys: w.keys, position: x.seen, began: time.Now(), cancel: cancel, done: make(chan struct{}),
-		found: newExpiryQueue(x.complete, w.expiryRoom),
-	}
+	s := w.newSearch(cancel)
 	x.search, x.queue.limit = s, noDeadline
 	w.metrics.searches.Inc()
 	w.running.Go(func() {
@@ -87,6 +94,11 @@ func (w *watch) adoptSearch() {
 	}
 	s.cancel()
 	x.search, x.took = nil, time.Since(s.began)
+	// The stream may be far ahead of the expiries, so its reader need not meet this gap.
+	if needed := max(s.found.from.time(), w.firstPromised()); s.logsBegin >= needed {
+		w.expiryErr = &gapError{begins: s.logsBegin, needed: needed}
+		return
+	}
 	x.queue.limit = earlier(x.queue.limit, s.found.limit)
 	for _, e := range s.found.heap {
 		e.doubtful = e.doubtful || s.isTouched(e.key)
@@ -180,6 +192,7 @@ func (s *search) run(ctx context.Context) error {
 		for _, e := range s.found.heap {
 			e.doubtful = e.doubtful || e.time() <= begins
 		}
+		s.logsBegin = begins
 		return err
 	})
 }
@@ -298,11 +311,12 @@ func (s *search) addFound(ns *topology.Namespace, slot int, rows []*replicav1.Ro
 		if err != nil {
 			return err
 		}
-		if row.Record.Version.Latest() > s.position || ns.Partition.Reserves(row.Key) {
+		written := row.Record.Version.Latest()
+		if written > s.newest || ns.Partition.Reserves(row.Key) {
 			continue
 		}
 		e := &expiry{deadline: deadline{row.Record.ExpiresAt, string(row.Key)}, vnode: row.Vnode, version: row.Record.Version, byMembers: row.ByMembers && ns.HasHeads()}
-		if !row.Doubtful {
+		if !row.Doubtful && written <= s.position {
 			e.votes = 1 << slot
 		}
 		s.found.add(e)
@@ -400,27 +414,16 @@ func (s *Service) hasExpired(ctx context.Context, o origin, ns *topology.Namespa
 	return s.logShowsExpiry(ctx, o, ns, e, closed)
 }
 
-// logShowsExpiry is hasExpired for a key that has been written or collected since the expiry.
+// logShowsExpiry is hasExpired for a key that has been written or collected since the expiry. It returns a gapError if the logs cannot tell.
 func (s *Service) logShowsExpiry(ctx context.Context, o origin, ns *topology.Namespace, e *expiry, closed hlc.Timestamp) (bool, error) {
 	keys := selection{start: []byte(e.key), end: []byte(e.key + "\x00")}
 	span := logSpan{origin: o, keys: keys, after: min(e.version.Time, e.time()) - 1, needed: e.time() - 1, until: max(closed, e.time())}
-	shown, cancelled := false, false
-	after, err := s.readLog(ctx, ns, span, func(c *change) {
-		write := *c
-		if c.moved {
-			write.at = c.version.Latest()
-		}
-		switch {
-		case string(c.Key) != e.key:
-			cancelled = cancelled || (partition.IsTombstonesKey(c.Key) && len(clearedBy(c, []*expiry{e})) > 0)
-		case c.version == e.version && c.expiresAt == e.millis:
-			shown, cancelled = true, cancelled && !ns.Conditional
-		case e.cancelledBy(&write):
-			cancelled = true
-		}
-	})
+	fate := expiryFate{of: e}
+	after, err := s.readLog(ctx, ns, span, fate.see)
+	if after >= e.time() {
+		return false, &gapError{begins: after, needed: e.time()}
+	}
 	// A round that has failed leaves its record on a minority, and no change.
-	failed := ns.Conditional && !shown && after < e.version.Time
-	// Beyond the reach of the logs, the watch promises no expiries, but still no false ones.
-	return !cancelled && !failed && after < e.time(), err
+	failed := ns.Conditional && !fate.shown && after < e.version.Time
+	return !fate.isCancelled() && !failed, err
 }

@@ -64,9 +64,11 @@ func (l lookahead) CarriedLocks(until hlc.Timestamp) ([]*changelog.Row, error) {
 }
 
 func (l lookahead) Decided(rows []*changelog.Row) ([]changelog.Effect, error) {
-	return gather(l.ctx, rows, func(ctx context.Context, row *changelog.Row) ([]changelog.Effect, error) {
-		return l.resolveByRead(ctx, row, &changelog.Evidence{UpTo: l.upTo, Through: row.Time}, false)
-	})
+	var doubts []*doubt
+	for _, row := range rows {
+		doubts = append(doubts, &doubt{key: row.Key, vnode: row.Vnode, evidence: changelog.Evidence{UpTo: l.upTo, Through: row.Time}})
+	}
+	return l.resolveByRead(l.ctx, doubts, false)
 }
 
 func (l lookahead) Undelivered(effects []changelog.Effect) ([]changelog.Effect, error) {

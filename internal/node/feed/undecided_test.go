@@ -2,6 +2,7 @@ package feed_test
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -150,6 +151,43 @@ func (c *cluster) firstPageOnly(until hlc.Timestamp) {
 		}
 		op.Until = uint64(until)
 		return op.After >= op.Until || op.Follow
+	})
+}
+
+// The reader has one log with the first writes of many keys. Their proofs are in rows that it has not read yet.
+func TestManyDoubtfulKeysShareTheReadsOfLogs(t *testing.T) {
+	run(t, conditional, func(c *cluster) {
+		const keys = 200
+		putAll := func(value string) {
+			for i := range keys {
+				c.put(fmt.Sprint("k", i), value)
+			}
+			time.Sleep(time.Second)
+		}
+		c.cut(3)
+		putAll("1")
+		between := value("", 500*time.Millisecond).Version.Time
+		time.Sleep(caspaxos.KeepRequests)
+		putAll("2")
+		time.Sleep(settle)
+		c.cut(1)
+		lookups := 0
+		c.losing(func(_ uint64, call *replicav1.Call) bool {
+			switch op := call.GetChanges(); {
+			case len(op.GetStart()) > 0 && op.Until-op.After > 1: // a round reads the note of one row
+				lookups++
+			case op != nil && op.After < uint64(between):
+				op.Until = uint64(between)
+			}
+			return false
+		})
+		if told := c.told(c.all()); strings.Count(told, "=1") != keys || strings.Count(told, "=2") != keys {
+			c.Errorf("told %q", told)
+		}
+		c.losing(nil)
+		if lookups == 0 || lookups > keys/4 {
+			c.Errorf("%d keys have taken %d reads of logs", keys, lookups)
+		}
 	})
 }
 

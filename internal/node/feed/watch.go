@@ -58,6 +58,8 @@ type watch struct {
 	// expiries is nil unless the watch delivers them. expiryErr is why it cannot, which the next send returns.
 	expiries  *expiries
 	expiryErr error
+	// expiriesListed is the position of the last list. Expiries up to then are delivered only as far as the replicas still know them.
+	expiriesListed hlc.Timestamp
 	// doubtful has the unsent expiries that have to be verified.
 	doubtful map[*kvv1.Change]*expiry
 	sender

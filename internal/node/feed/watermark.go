@@ -3,10 +3,8 @@ package feed
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"iter"
 	"slices"
-	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -99,7 +97,7 @@ func (r *reader) advanceWatermark(ctx context.Context, to, closed hlc.Timestamp,
 
 // effectsUpTo returns the writes of the rows up to a time that have taken effect, and the writes of the late rows.
 func (r *reader) effectsUpTo(ctx context.Context, to, closed hlc.Timestamp, partial bool) (effects, late []changelog.Effect, _ error) {
-	var doubtful []*changelog.Evidence
+	var doubts []*doubt
 	for _, rows := range r.rows.byKey {
 		if rows[0].Time > to {
 			continue
@@ -117,12 +115,10 @@ func (r *reader) effectsUpTo(ctx context.Context, to, closed hlc.Timestamp, part
 		e := changelog.Evidence{Rows: inTime(rows), UpTo: to, NowMillis: r.cfg.Clock.Now()}
 		found, enough := r.evaluate(&e)
 		if effects = append(effects, found...); !enough {
-			doubtful = append(doubtful, new(e))
+			doubts = append(doubts, &doubt{key: rows[0].Key, vnode: rows[0].Vnode, evidence: e})
 		}
 	}
-	found, err := gather(ctx, doubtful, func(ctx context.Context, e *changelog.Evidence) ([]changelog.Effect, error) {
-		return r.resolveByRead(ctx, e.Rows[0], e, partial)
-	})
+	found, err := r.resolveByRead(ctx, doubts, partial)
 	return append(effects, found...), late, err
 }
 
@@ -148,58 +144,11 @@ func each[T any](ctx context.Context, all iter.Seq[T], do func(context.Context, 
 	return group.Wait()
 }
 
-// gather returns the effects of several concurrent lookups.
-func gather[T any](ctx context.Context, all []T, lookUp func(context.Context, T) ([]changelog.Effect, error)) (effects []changelog.Effect, _ error) {
-	var mu sync.Mutex
-	err := each(ctx, slices.Values(all), func(ctx context.Context, one T) error {
-		found, err := lookUp(ctx, one)
-		mu.Lock()
-		defer mu.Unlock()
-		effects = append(effects, found...)
-		return err
-	})
-	return effects, err
-}
-
 func (r *reader) evaluate(e *changelog.Evidence) ([]changelog.Effect, bool) {
 	if r.namespace.Conditional {
 		return e.Decided()
 	}
 	return e.Joined()
-}
-
-// resolveByRead evaluates the key of a row with the help of a quorum read, and of as many later rows as that requires.
-func (r *reader) resolveByRead(ctx context.Context, first *changelog.Row, e *changelog.Evidence, partial bool) ([]changelog.Effect, error) {
-	e.Rows = slices.DeleteFunc(slices.Clone(e.Rows), func(row *changelog.Row) bool { return row.Time > e.UpTo })
-	current, err := r.current(ctx, first.Key)
-	// A replica whose log is not closed could still accept the last round, and decide it (rule 14).
-	if err == nil && partial && r.namespace.Conditional && e.Rows[len(e.Rows)-1].Record.Version.Compare(current.Version) > 0 {
-		if err = r.cfg.Preempt(ctx, r.namespace, first.Key); err == nil {
-			current, err = r.current(ctx, first.Key)
-		}
-	}
-	if err != nil {
-		return nil, err
-	}
-	e.Current, e.NowMillis = &current, r.cfg.Clock.Now()
-	until := current.Version.Latest()
-	if current.Kind == 0 {
-		until = r.now()
-	}
-	op := &replicav1.Changes{Start: first.Key, End: append(slices.Clip(first.Key), 0), After: uint64(e.UpTo), Until: uint64(until), KeysOnly: r.keysOnly}
-	for e.Complete = until <= e.UpTo; ; {
-		if effects, enough := r.evaluate(e); enough {
-			return effects, nil
-		} else if e.Complete {
-			return nil, fmt.Errorf("key %q is locked by a transaction that cannot be ended yet", first.Key)
-		}
-		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, []uint32{first.Vnode}), op, max(e.UpTo, r.neededAfter()), r.enough)
-		if err != nil {
-			return nil, err
-		}
-		rows := slices.DeleteFunc(page.byKey[string(first.Key)], func(row *changelog.Row) bool { return row.Late || row.Time > to })
-		e.Rows, e.Complete, op.After = append(e.Rows, rows...), to == until, uint64(to)
-	}
 }
 
 func (r *reader) current(ctx context.Context, key []byte) (record.Record, error) {

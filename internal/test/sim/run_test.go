@@ -241,7 +241,7 @@ func forEach(n int, f func(i int)) {
 }
 
 // seedTimeout is how long a seed may take. After that, the process ends and shows its goroutines.
-var seedTimeout = 20 * time.Minute
+var seedTimeout = 40 * time.Minute
 
 // runSeed runs one seed in a process of its own. faults is "" for those that run by default.
 func runSeed(seed uint64, minutes int, faults string, env []string) *outcome {

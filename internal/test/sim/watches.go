@@ -223,7 +223,8 @@ func (ws *watchers) last(c *client.Client, l *linear) {
 	since := uint64(time.Now().UnixMilli()) << 16
 	for _, consumer := range ws.consumers {
 		difference := consumer.difference(c, since)
-		for waited := time.Duration(0); difference != "" && waited < 2*time.Minute; waited += 3 * time.Second {
+		// With the smallest pages and room for 30 expiries, a watch needs as long to catch up as the load has lasted, or longer.
+		for waited := time.Duration(0); difference != "" && waited < settleFor; waited += 3 * time.Second {
 			time.Sleep(3 * time.Second)
 			difference = consumer.difference(c, since)
 		}

@@ -164,6 +164,7 @@ func (ws *watchers) checkExpiries(c *consumer) {
 			unseen := slices.ContainsFunc(skipped, func(s [2]uint64) bool { return s[0] < expires && s[1] > w.Timestamp })
 			switch {
 			case !certain:
+			case replaced && told && c.expiries.isReplacedLate(w, expires):
 			case replaced && told:
 				c.r.history.violate(invariant.ExpiryMissesNothing, "%s was told that version %s of %s has expired at %s, but it was replaced in time", c, w.Version, key, w.ExpiresAt)
 				return
@@ -177,6 +178,14 @@ func (ws *watchers) checkExpiries(c *consumer) {
 			}
 		}
 	}
+}
+
+// isReplacedLate reports whether the write that replaced a value in time was late for this consumer. For the ordered one, which may have
+// read the logs later, it need not have been.
+func (t *toldExpiries) isReplacedLate(w toldWrite, expires uint64) bool {
+	return slices.ContainsFunc(t.writes[string(w.Key)], func(other toldWrite) bool {
+		return other.Late && other.Version.Compare(w.Version) > 0 && other.Version.Timestamp < expires
+	})
 }
 
 // isReplacedInTime reports whether one of the writes of a key replaces a value before it expires. With late writes, either may be told.
