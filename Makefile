@@ -202,9 +202,9 @@ packages: ## Build the packages kvasir and kvasir-cli, as deb and rpm, into bin/
 release: ## Build what a release offers into bin/release/: archives, deb, rpm, chart, clients, checksums (PLATFORMS="linux/amd64 ..." for fewer)
 	@rm -rf $(BIN)/release && deploy/release/build.sh $(BIN)/release
 
-compose-up: image ## Run the compose cluster: 3 orchestrators, 5 nodes in 3 zones, a reporting node (AUTONOMY=1: it launches and ends nodes; SECURE=1: with TLS, users and permissions)
+compose-up: image ## Run the compose cluster: 3 orchestrators, 5 nodes in 3 zones, a reporting node (AUTONOMY=1: it launches and ends nodes; SECURE=1: with TLS, users and permissions; ENCRYPT=1: with encrypted data directories)
 	@$(GO) build -tags $(TAGS) -o $(BIN)/ ./cmd/kvctl
-	@KVASIR_IMAGE=$(IMAGE) SECURE=$(SECURE) deploy/compose/compose.sh $(if $(AUTONOMY),autonomy,up)
+	@KVASIR_IMAGE=$(IMAGE) SECURE=$(SECURE) ENCRYPT=$(ENCRYPT) deploy/compose/compose.sh $(if $(AUTONOMY),autonomy,up)
 
 compose-down: ## Stop the compose cluster, with what it launched, and delete its data (asks first on a terminal; YES=1: it does not)
 	@YES=$(YES) deploy/compose/compose.sh down

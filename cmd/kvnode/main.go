@@ -15,6 +15,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/sys/directio"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
+	"github.com/kvasirdb/kvasir/internal/transport/atrest"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/wan"
 )
@@ -46,7 +47,7 @@ func main() {
 			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate(), c.CheckExposure(c, c.TLS, envPrefix))
 		},
 		Files: func(c *config) error {
-			return c.TLS.Verify(c.ReachedAt()...)
+			return errors.Join(c.TLS.Verify(c.ReachedAt()...), atrest.CheckStart(context.Background(), c.Encryption, c.DataDir))
 		},
 		Network: func(ctx context.Context, c *config) string {
 			return gossip.CheckAddress(ctx, c.GossipListen, c.GossipAdvertise, c.Orchestrators)

@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/tools/devcluster"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
+	"github.com/kvasirdb/kvasir/internal/transport/atrest"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/wan"
 )
@@ -47,7 +48,8 @@ func main() {
 			return errors.Join(c.Config.Validate(), c.Audit.Validate(), c.Settings.Validate(), c.StopSettings.Validate(), c.CheckExposure(c, c.TLS, envPrefix))
 		},
 		Files: func(c *config) error {
-			return errors.Join(c.TLS.Verify(c.ReachedAt()...), c.Provision.Files(), readRecovery(&c.Config))
+			return errors.Join(c.TLS.Verify(c.ReachedAt()...), c.Provision.Files(), readRecovery(&c.Config),
+				atrest.CheckStart(context.Background(), c.Encryption, c.DataDir))
 		},
 		Network: func(ctx context.Context, c *config) string {
 			self, _ := c.Self()
@@ -65,6 +67,7 @@ func main() {
 				return err
 			}
 			c.Provision.Insecure = c.IsInsecure(c.TLS)
+			c.Provision.Encryption = c.Encryption
 			var err error
 			if c.Provisioner, err = provisioner(&c.Config, h.Logger); err != nil {
 				return err

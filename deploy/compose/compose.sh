@@ -4,6 +4,7 @@
 #   up        start it
 #   autonomy  start it, or change it to have orchestrators that launch and end nodes
 #             With SECURE set, a new cluster has TLS, and checks who may do what.
+#             With ENCRYPT set, the processes encrypt their data directories.
 #   down      remove it, with the nodes that were launched and all data; asks first on a
 #             terminal, unless YES is set
 set -e
@@ -43,7 +44,21 @@ case "$1" in up | autonomy) if [ -n "$SECURE" ]; then secure; fi ;; esac
 if [ -e "$KVASIR_TLS/complete" ]; then
 	secure
 	compose="$compose -f secure.yml"
+	export KVASIR_TLS_BIND=",$KVASIR_TLS/node/launched:/etc/kvasir/tls:ro"
 fi
+
+# The key of an encrypted cluster, which stays encrypted as long as it exists. It is protected like the certificates.
+export KVASIR_KEYS="$KVASIR_TLS.encryption"
+create_key() {
+	mkdir -p "$KVASIR_KEYS"
+	chmod 700 tls
+	chmod 755 "$KVASIR_KEYS"
+	$kvctl encryption key >"$KVASIR_KEYS/new.key"
+	chmod 644 "$KVASIR_KEYS/new.key"
+	mv "$KVASIR_KEYS/new.key" "$KVASIR_KEYS/encryption.key"
+}
+case "$1" in up | autonomy) if [ -n "$ENCRYPT" ] && [ ! -e "$KVASIR_KEYS/encryption.key" ]; then create_key; fi ;; esac
+if [ -e "$KVASIR_KEYS/encryption.key" ]; then compose="$compose -f encrypted.yml"; fi
 
 # as runs kvctl with a certificate of the cluster: as node/node1, or as client/admin.
 as() {
@@ -141,7 +156,7 @@ down)
 	docker ps -aq --filter "$label" | xargs -r docker rm --force --volumes >/dev/null
 	$compose down --volumes
 	docker volume ls -q --filter "$label" | xargs -r docker volume rm >/dev/null
-	rm -rf "$KVASIR_TLS"
+	rm -rf "$KVASIR_TLS" "$KVASIR_KEYS"
 	;;
 *) exec $compose "$@" ;;
 esac

@@ -1,6 +1,7 @@
 # What the steps of test.sh are made of. Every wait is bounded.
 
-step() { echo "test-compose: $(($(date +%s) - began)) s: $*"; }
+last_step="building the image"
+step() { last_step="$*"; echo "test-compose: $(($(date +%s) - began)) s: $*"; }
 fail() { echo "test-compose: FAILED: $*" >&2; exit 1; }
 
 compose() { deploy/compose/compose.sh "$@" </dev/null; }
@@ -39,13 +40,18 @@ orchestrators_up() { [ "$(kvctl cluster status | awk '$1 ~ /^orch/ && ($2 == "le
 
 # Conditions.
 gives() { want="$1"; shift; [ "$("$@" 2>/dev/null)" = "$want" ]; } # gives WANT COMMAND...
-healthy() { [ "$(kvctl health 2>/dev/null | head -1)" = ok ]; }
 noted() { kvctl events --limit 0 2>/dev/null | grep -q "$1"; }
 container_healthy() { [ "$(docker inspect -f '{{.State.Health.Status}}' "$(container "$1")")" = healthy ]; }
 holds() { kvctl cluster status 2>/dev/null | grep -q "$1"; }
 gone() { [ -z "$(container "$1")" ] && ! docker volume inspect "${COMPOSE_PROJECT_NAME}_$1" >/dev/null 2>&1; }
 
 counts() { [ "$(kvctl report count 2>/dev/null)" = "$1" ]; } # the records of default, by a report
+
+# healthy: the cluster is ok, or its gravest problem is a slow process. All containers share the disk and the processors of a busy machine.
+healthy() {
+	kvctl health -o json 2>/dev/null |
+		grep -qE '^  "status": "ok"|^  "summary": "(.* (is|are) slow|an orchestrator has a slow disk); every key can be read and written'
+}
 
 # whole: so many nodes, all of them healthy and with slots, and nothing under way.
 whole() {

@@ -37,7 +37,7 @@ cleanup() {
 	docker rmi "$KVASIR_IMAGE" >/dev/null 2>&1 || true
 	left="$(docker ps -aq --filter "name=$COMPOSE_PROJECT_NAME"; docker volume ls -q --filter "name=$COMPOSE_PROJECT_NAME"; docker network ls -q --filter "name=$COMPOSE_PROJECT_NAME")"
 	if [ -n "$left" ]; then echo "test-compose: left behind:" $left; status=1; fi
-	[ $status -ne 0 ] || step "passed"
+	if [ $status -eq 0 ]; then step "passed"; else echo "test-compose: FAILED in the step: $last_step"; fi
 	exit $status
 }
 
@@ -208,9 +208,9 @@ delete() { docker rm -f "$1" && docker volume rm "${COMPOSE_PROJECT_NAME}_$lost"
 
 # With certificates, users and rights, also for a node that is launched.
 secure() {
-	step "starting a cluster with SECURE=1 and a provisioner"
+	step "starting a cluster with SECURE=1, ENCRYPT=1 and a provisioner"
 	compose down >/dev/null 2>&1
-	export SECURE=1
+	export SECURE=1 ENCRYPT=1
 	compose autonomy >/dev/null
 	tls="deploy/compose/tls/$COMPOSE_PROJECT_NAME"
 	identify() { identity="--tls-cert $tls/client/$1/kvasir.pem --tls-key $tls/client/$1/kvasir.key --tls-ca $tls/ca.pem"; }
@@ -232,8 +232,10 @@ secure() {
 	step "launching a sixth node"
 	kvctl config set auto_scaling_group.min_capacity 6 auto_scaling_group.max_capacity 6 >/dev/null
 	within 180 whole 6
-	step "restarting it, without SECURE"
-	unset SECURE
+	step "rotating the keys, also of that node"
+	[ "$(kvctl encryption rotate | grep -c '^node')" -eq 6 ] || fail "not all nodes have a key"
+	step "restarting it, without SECURE and ENCRYPT"
+	unset SECURE ENCRYPT
 	compose stop >/dev/null 2>&1
 	compose autonomy >/dev/null
 	within 120 gives hello kvctl get greeting

@@ -15,3 +15,4 @@ tls:
   ca: /etc/kvasir/tls/ca.pem
 admin_tls: on
 gossip_key: GOSSIP_KEY # head -c 32 /dev/urandom | base64; the same in every file
+# encryption: {key_file: /etc/kvasir/encryption.key} # see docs/operate/encryption.md

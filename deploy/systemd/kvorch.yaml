@@ -11,6 +11,7 @@ tls:
   ca: /etc/kvasir/tls/ca.pem
 admin_tls: on
 gossip_key: GOSSIP_KEY # head -c 32 /dev/urandom | base64; the same in every file
+# encryption: {key_file: /etc/kvasir/encryption.key} # see docs/operate/encryption.md
 bootstrap:
   founding_nodes: 5 # the ring forms once so many nodes have registered; no effect afterwards
   access: on # people and applications may do only what they were granted

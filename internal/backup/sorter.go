@@ -25,8 +25,13 @@ type sorter struct {
 // cursor returns one change after the other in the order of their keys, and then nil.
 type cursor func() (*change, error)
 
-// codec has temporary files compressed and encrypted like the files of the target.
-func (r *Repository) codec() extsort.Codec { return extsort.Codec{Seal: r.seal, Open: r.open} }
+// codec has temporary files compressed like the files of the target.
+func (r *Repository) codec() extsort.Codec {
+	return extsort.Codec{
+		Seal: func(b []byte) ([]byte, error) { return r.pack.EncodeAll(b, nil), nil },
+		Open: func(b []byte) ([]byte, error) { return r.unpack.DecodeAll(b, nil) },
+	}
+}
 
 func (r *Repository) newSorter(of Kind) *sorter {
 	return &sorter{hasHeads: of.HasCollections(), pairs: extsort.New(extsort.Config{

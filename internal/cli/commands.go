@@ -8,6 +8,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/bench"
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/cli/dev"
+	"github.com/kvasirdb/kvasir/internal/cli/encryption"
 	"github.com/kvasirdb/kvasir/internal/cli/importexport"
 	"github.com/kvasirdb/kvasir/internal/cli/links"
 	"github.com/kvasirdb/kvasir/internal/cli/nodes"
@@ -158,6 +159,10 @@ certificate authority (CA), which is a directory on this machine.`, `  kvctl tls
   kvctl tls issue node kv1 --host kv1
   kvctl tls issue client alice`,
 			access.TLSInit, access.TLSIssue, access.TLSRevoke, access.TLSRevoked),
+		connect.Parent("encryption", "Create and rotate the keys that encrypt data directories", encryption.Help, `  kvctl encryption key > encryption.key
+  kvctl encryption status
+  kvctl encryption rotate`,
+			encryption.Key, encryption.Status, encryption.Rotate, encryption.Rewrite),
 		recovery.Recover, backups.RestoreCommand,
 	}}, {"This machine", []connect.NewCommand{
 		dev, bench.Bench,

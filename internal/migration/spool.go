@@ -6,9 +6,11 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/kvasirdb/kvasir/internal/sys/tempfile"
 )
 
-// spool is a pipe through temporary files. Redis drops a replica that leaves much unread, and Kvasir takes a snapshot more slowly than Redis
+// spool is a pipe through encrypted temporary files. Redis drops a replica that leaves much unread, and Kvasir takes a snapshot more slowly than Redis
 // sends it. One goroutine fills it, and one reads.
 type spool struct {
 	mu struct {
@@ -33,7 +35,7 @@ type arrival struct {
 const arrivalInterval = 100 * time.Millisecond
 
 type segment struct {
-	*os.File
+	*tempfile.File
 	read, written int64
 }
 
@@ -66,12 +68,11 @@ func (s *spool) fill(from io.Reader) {
 func (s *spool) append(last *segment, b []byte) (*segment, error) {
 	fresh := last == nil || last.written >= segmentBytes
 	if fresh {
-		file, err := os.CreateTemp(tempDir(), "kvctl-follow-")
+		file, err := tempfile.Create(tempDir(), "kvctl-follow-")
 		if err != nil {
 			return nil, err
 		}
 		last = &segment{File: file}
-		_ = os.Remove(file.Name()) // so it goes away also if the process is killed
 	}
 	n, err := last.Write(b)
 	s.mu.Lock()

@@ -123,6 +123,7 @@ var mayCall = map[string][]string{
 		"StatusService/GetNodeStatus", "StatusService/GetOrchestratorStatus", "StatusService/GetNodeUse", "StatusService/GetHotKeys",
 		"RepairService/GetRepairStatus", "RepairService/StartRepair", "RepairService/PauseRepair", "RepairService/ExplainCollection", "RepairService/ListHints",
 		"RecoveryService/GetRecoveryState", "RecoveryService/Seal", "ProcessService/GetProcess", "ProcessService/Restart",
+		"EncryptionService/GetEncryption", "EncryptionService/RotateKey", "EncryptionService/RewriteFiles",
 	},
 	"node": {
 		"ReplicaService/Link", "ControlService/RegisterNode", "ControlService/GrantLease", "ControlService/EvictCopies", "ControlService/RaiseLevel", "ControlService/RegisterOrchestrator", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",

@@ -25,6 +25,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/peers"
 	"github.com/kvasirdb/kvasir/internal/sys/background"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -73,10 +74,11 @@ type Config struct {
 	ReadyWhen      string        `yaml:"ready_when,omitempty" help:"when /readyz answers 200 after a start: serving, or caught_up: once the node also has the writes that it missed"`
 	OnRemoved      string        `yaml:"on_removed,omitempty" help:"what the node does if the cluster has removed it: exit at its next start, or start_over with an empty data directory"`
 	// TLS names three PEM files, or none. It protects gRPC and Raft. Gossip is protected by GossipKey.
-	TLS           secure.TLSFiles `yaml:"tls"`
-	AdminTLS      string          `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it needs no login; auto: on if the process has TLS"`
-	BackupKeyFile string          `yaml:"backup_key_file,omitempty" help:"file with the key that encrypts scheduled backups (see kvctl backup key); the same on every node"`
-	GossipKey     string          `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
+	TLS           secure.TLSFiles  `yaml:"tls"`
+	AdminTLS      string           `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it needs no login; auto: on if the process has TLS"`
+	Encryption    masterkey.Source `yaml:"encryption,omitempty"`
+	BackupKeyFile string           `yaml:"backup_key_file,omitempty" help:"file with the key that encrypts scheduled backups (see kvctl backup key); the same on every node"`
+	GossipKey     string           `yaml:"gossip_key" help:"16, 24 or 32 bytes in base64 that encrypt gossip; the same on every process"`
 
 	// The fields below are set by the program, not by the operator.
 
@@ -126,6 +128,10 @@ type Seams struct {
 	Backups func(name string) (backup.Target, error)
 	// CPU returns the share of its CPU that the process uses, since simulated processes share a real one.
 	CPU func() float64
+	// NoneIsSlow is peers.Config.NoneIsSlow.
+	NoneIsSlow bool
+	// ReadKeys is Encryption.Read.
+	ReadKeys func(context.Context) (masterkey.Keys, error)
 	// Metrics is called with the registry of the node, before its parts register.
 	Metrics func(*prometheus.Registry)
 	// Version is the highest cluster version that the node supports, so that it passes for another release.
@@ -222,6 +228,7 @@ func (c *Config) Validate() error {
 	want("ready_when", c.ReadyWhen, "serving or caught_up", c.ReadyWhen == readyWhenServing || c.ReadyWhen == readyWhenCaughtUp)
 	want("on_removed", c.OnRemoved, "exit or start_over", c.OnRemoved == onRemovedExit || c.OnRemoved == onRemovedStartOver)
 	bad("tls", c.TLS.Check())
+	bad("encryption", c.Encryption.Check(c.DataDir))
 	bad("admin_tls", admin.CheckTLS(c.AdminTLS, c.TLS))
 	_, err := rpc.DecodeKey(c.GossipKey)
 	bad("gossip_key", err)
@@ -258,6 +265,9 @@ func (c Config) hash() uint64 {
 	c.Orchestrators = slices.Sorted(slices.Values(c.Orchestrators))
 	if c.GossipKey != "" {
 		c.GossipKey = "set"
+	}
+	if c.Encryption.IsSet() {
+		c.Encryption = masterkey.Source{KeyFile: "set"}
 	}
 	if admin.HasTLS(c.AdminTLS, c.TLS) {
 		c.AdminTLS = "on"

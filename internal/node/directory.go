@@ -70,7 +70,7 @@ func (n *Node) readDirectory() error {
 		FS: n.cfg.Seams.FS, Dir: n.cfg.DataDir, CacheBytes: n.cfg.blockCacheBytes(), RecordCacheBytes: n.cfg.RecordCacheBytes, MemTableBytes: uint64(n.cfg.MemTableBytes),
 		MinFreeBytes: uint64(n.cfg.MinFreeDiskBytes), Logger: n.cfg.Logger, Fatal: n.cfg.Fatal,
 		MinBlobBytes: n.cfg.MinBlobBytes, MemoryBytes: n.cfg.MemoryBytes, Background: n.cfg.Background,
-		ProbeDirectReads: n.cfg.ProbeDirectReads, VersionCacheEntries: n.cfg.versionCacheEntries(),
+		MasterKeys: n.masterKeys, ProbeDirectReads: n.cfg.ProbeDirectReads, VersionCacheEntries: n.cfg.versionCacheEntries(),
 	})
 	if err != nil {
 		return err

@@ -83,6 +83,7 @@ func (r *registrar) register(ctx context.Context, id identity) (identity, *topol
 		Address: r.cfg.Advertise, AdminAddress: r.cfg.AdminAdvertise, GossipAddress: r.cfg.GossipAdvertise,
 		DataId: id.DataID, Incarnation: id.Incarnation, Boot: boots, BootId: r.bootID,
 		Access: r.dial.AccessStatus(), SupportsConditional: true, Level: uint32(r.cfg.Seams.version()), Found: r.found.Proto(),
+		Encrypted: r.store.Keyring() != nil,
 	}
 	accept := func(response proto.Message) error {
 		t, err := topology.FromProto(response.(*adminv1.RegisterNodeResponse).GetTopology())
@@ -234,7 +235,7 @@ func (n *Node) keepRegistered(run context.Context) {
 			n.announce()
 			return
 		}
-		if kverror.AsError(err).Reason == kverror.ReasonOlderSoftware {
+		if why := kverror.AsError(err).Reason; why == kverror.ReasonOlderSoftware || why == kverror.ReasonEncryption {
 			n.cfg.Fatal(err)
 			return
 		}

@@ -71,6 +71,7 @@ func (n *Node) registerMetrics() {
 	n.counter("storage", "stalled_seconds_total", "Time during which commits were stalled because flushes or compactions were behind.", nil, func() float64 { _, total := n.store.Disk.Stalls(); return total.Seconds() })
 	n.counter("storage", "paced_seconds_total", "Sum of the delays by which commits were slowed so that compactions keep up.", nil, func() float64 { return n.store.Disk.Paced().Seconds() })
 	n.counter("storage", "direct_reads_total", "Blocks that were read directly from disk, bypassing the page cache.", nil, func() float64 { return float64(n.store.Disk.DirectReads()) })
+	n.counter("storage", "logged_bytes_total", "Bytes that commits have added to the write-ahead log.", nil, func() float64 { return float64(n.store.Metrics().WAL.BytesIn) })
 	n.gauge("storage", "wal_bytes", "Size of the write-ahead log.", func() float64 { return float64(n.store.Metrics().WAL.Size) })
 	n.gauge("storage", "memtable_bytes", "Size of the memtables.", func() float64 { return float64(n.store.Metrics().MemTable.Size) })
 	for source, count := range map[string]func() uint64{

@@ -56,8 +56,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/redis/script"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
+	"github.com/kvasirdb/kvasir/internal/transport/atrest"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -143,10 +145,13 @@ type Node struct {
 	copies      *handoff.CopyCompleter
 
 	// How namespaces and background jobs share it.
-	pacer   pace.Pacer
-	window  *fairshare.Window
-	usage   *usage.Ledger
-	slowLog *slowlog.Log
+	pacer pace.Pacer
+	// masterKeys are what the key's source had at the start.
+	masterKeys masterkey.Keys
+	keyKeeper  *atrest.Keeper
+	window     *fairshare.Window
+	usage      *usage.Ledger
+	slowLog    *slowlog.Log
 
 	// Its condition. built is set once every part above is there, removed is why the cluster no longer accepts the data
 	// directory, and stalled is why the node serves nothing until its disk works again.
@@ -182,12 +187,19 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		cfg.Seams.FS = procstat.TimedFS{FS: vfs.Default, Waits: cfg.DiskWaits}
 	}
 	cfg.Seams.setDefaults()
+	if cfg.Seams.ReadKeys == nil {
+		cfg.Seams.ReadKeys = cfg.Encryption.Read
+	}
+	masterKeys, err := atrest.KeysFor(ctx, cfg.Seams.FS, cfg.DataDir, cfg.Seams.ReadKeys)
+	if err != nil {
+		return nil, err
+	}
 	security, err := cfg.TLS.Open(cfg.Logger, cfg.ReachedAt()...)
 	if err != nil {
 		return nil, err
 	}
 	n := &Node{
-		cfg: cfg, processHash: cfg.hash(), transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger, LargeCalls: cfg.Background},
+		cfg: cfg, masterKeys: masterKeys, processHash: cfg.hash(), transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger, LargeCalls: cfg.Background},
 		started: time.Now(), stopping: make(chan struct{}), outdated: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
 	}
 	n.transport.Ports = cfg.ports()
@@ -280,6 +292,7 @@ func (n *Node) open(ctx, run context.Context) error {
 	if err != nil {
 		return err
 	}
+	n.keyKeeper = n.newKeyKeeper()
 	if err := n.serve(run, registered, objection); err != nil {
 		return err
 	}
@@ -319,8 +332,8 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.peers = peers.New(peers.Config{
 		Self: n.id.Incarnation, Pacer: &n.pacer, Cluster: n.id.ClusterID, Address: cfg.Advertise, Clock: n.clock, Pool: n.pool, Cached: n.replica.ReadCached, Health: n.topologies.Observed,
-		SlowChanged: n.detectHealthChanges,
-		Link:        rpc.LinkConfig{Transport: n.meteredTransport(), WallClock: cfg.Seams.WallClock}, Intercept: cfg.Seams.Intercept,
+		SlowChanged: n.detectHealthChanges, NoneIsSlow: cfg.Seams.NoneIsSlow,
+		Link: rpc.LinkConfig{Transport: n.meteredTransport(), WallClock: cfg.Seams.WallClock}, Intercept: cfg.Seams.Intercept,
 		Handle: func(ctx context.Context, _ time.Time, calls []*replicav1.Call, reply func(*replicav1.Reply)) func() {
 			return n.replica.Handle(ctx, cfg.Advertise, calls, reply)
 		},
@@ -516,6 +529,7 @@ func (n *Node) startServer() {
 	adminv1.RegisterRosterServiceServer(n.server, n.gateways.roster)
 	adminv1.RegisterScriptServiceServer(n.server, n.scripts)
 	adminv1.RegisterTunnelServiceServer(n.server, rpc.NewTunnel(n.transport.Dial, n.tunnelTarget))
+	adminv1.RegisterEncryptionServiceServer(n.server, n.keyKeeper)
 	adminv1.RegisterProcessServiceServer(n.server, rpc.Process{
 		Name: n.cfg.Name, Software: n.cfg.Software, RunID: n.registrar.bootID, Started: n.started, Ready: n.ready, BeginRestart: n.cfg.Restart,
 		Topology: n.fence.Topology,
@@ -579,6 +593,7 @@ func (n *Node) startWorkers(run context.Context) {
 	n.workers.Go(func() { n.topologies.Persist(run) })
 	n.workers.Go(func() { n.process.Run(run, n.everySecond) })
 	n.workers.Go(func() { n.watchDisk(run) })
+	n.workers.Go(func() { n.keyKeeper.Run(run) })
 	n.workers.Go(func() { n.slow.Run(run) })
 	n.workers.Go(func() { n.sizeCaches(run) })
 	n.workers.Go(func() { n.keepRegistered(run) })

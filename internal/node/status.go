@@ -115,7 +115,7 @@ func (n *Node) status() *adminv1.NodeStatus {
 		SettingsHash: n.topologies.SettingsHash(), ProcessSettingsHash: n.processHash,
 		OldestSyncMs: uint64(n.store.Disk.OldestSync().Milliseconds()),
 		Access:       n.accessStatus(), SupportsConditional: true, Level: uint32(n.cfg.Seams.version()), Links: n.links.Supervised(),
-		Troubled: n.troubled(),
+		Troubled: n.troubled(), Encryption: n.keyKeeper.Status(),
 	}
 	n.addSlowness(s)
 	n.addBusyShards(s)

@@ -34,6 +34,9 @@ tls:
   # The Secret whose entry key encrypts gossip.
   gossipSecret: ""
 
+# The Secret whose entry keys encrypts the data directories: see docs/operate/encryption.md. Once it is set, it must stay.
+encryptionSecret: ""
+
 nodes:
   # The nodes that always run. Raise it at any time. To lower it, see docs/operate/kubernetes-by-hand.md.
   replicas: 3

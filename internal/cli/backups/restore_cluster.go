@@ -43,6 +43,9 @@ func (r *restore) restoreCluster(ctx context.Context, id string, at time.Time) (
 	if err := checkNew(ctx, r.cluster, t, r.selection, r.timeout); err != nil {
 		return fmt.Errorf("%w: --cluster is for a new cluster, whose settings it replaces; restore namespaces one by one into others", err)
 	}
+	if state.Settings[topology.KeyRequireEncryption] != topology.On.String() { // a restore must not turn it off
+		delete(state.Settings, topology.KeyRequireEncryption)
+	}
 	// The schedule would write to a target that belongs to the old cluster, and rights are checked once people can log in.
 	checked := state.Settings["access"]
 	delete(state.Settings, "access")

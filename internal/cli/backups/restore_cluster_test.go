@@ -1,6 +1,7 @@
 package backups_test
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,6 +9,10 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/backup"
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/node"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/test/clitest"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 	"github.com/kvasirdb/kvasir/internal/test/sim"
@@ -146,6 +151,28 @@ func TestContinuousScheduleArchivesLaterNamespaces(t *testing.T) {
 		run(t, c, "namespace create scratch", "namespace create cache --max-bytes 1MiB --when-full evict")
 		if got := strings.Join(backup.ToArchive(c.Topology()), " "); got != "default orders restored" {
 			t.Errorf("the archived namespaces are %s", got)
+		}
+	})
+}
+
+func TestARestoreKeepsEncryptionRequired(t *testing.T) {
+	dir := t.TempDir()
+	var lost time.Time
+	clitest.Simulate(t, sharing(1), func(t *testing.T, c *clitest.Cluster) {
+		run(t, c, "put a 1", "backup create "+dir)
+		lost = time.Now()
+	})
+	keys := masterkey.Keys{masterkey.New()}
+	readKeys := func(context.Context) (masterkey.Keys, error) { return keys, nil }
+	encrypted := sharing(1)
+	encrypted.Node = func(c *node.Config) { c.Seams.ReadKeys = readKeys }
+	encrypted.Orchestrator = func(c *orchestrator.Config) { c.Seams.ReadKeys = readKeys }
+	clitest.Simulate(t, encrypted, func(t *testing.T, c *clitest.Cluster) {
+		time.Sleep(time.Until(lost))
+		run(t, c, "config set require_encryption on", "restore --cluster "+dir)
+		wantKeys(t, c, "default", "a")
+		if c.Topology().Settings.RequireEncryption != topology.On {
+			t.Error("the restore has turned require_encryption off")
 		}
 	})
 }

@@ -107,6 +107,7 @@ started last.`,
 	l.BoolVar(&f.Playground, "playground", true, "give a new cluster the namespace playground")
 	l.BoolVar(&f.Secure, "secure", false,
 		"encrypt all connections with newly created certificates, and enforce permissions; you are the user admin")
+	l.BoolVar(&f.Encrypt, "encrypt", false, "encrypt the data directories with a new key, which is kept in the file encryption.key of the cluster's directory")
 	l.StringVar(&f.Regions, "regions", "", "regions that the cluster is spread over, such as eu,us,ap; each gets 3 nodes unless --nodes is given")
 	l.BoolVar(&f.Link, "link", false, "start a second cluster 200 ports higher, and link the namespace default of the two clusters")
 	l.Var(terminal.DurationFlag(&f.Delay, 0, 0), "delay", "round-trip time between two regions, or over the link, such as 40ms")
@@ -225,6 +226,7 @@ func checkDevFlags(cluster *devcluster.Cluster, changed func(flag string) bool, 
 		{"zones", f.Zones, have.Zones}, {"port", f.Port, have.Port}, {"autonomy", f.Autonomy, have.Autonomy},
 		{"cpu-limit", f.CPULimit, have.CPULimit}, {"secure", f.Secure, have.Secure}, {"database-0", f.Database0, have.Database0},
 		{"playground", f.Playground, have.Playground}, {"regions", f.Regions, have.Regions}, {"link", f.Link, have.Link}, {"delay", f.Delay, have.Delay},
+		{"encrypt", f.Encrypt, have.Encrypt},
 	} {
 		// The present number of nodes is right as well: the same command must keep working after kvctl dev add.
 		if changed(flag.name) && flag.given != flag.have && (flag.name != "nodes" || f.Nodes != nodes) {

@@ -24,6 +24,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/terminal"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/redis/rdb"
+	"github.com/kvasirdb/kvasir/internal/sys/tempfile"
 )
 
 // fileKind is the format of a file.
@@ -126,7 +127,7 @@ func nameOf(file string) string {
 }
 
 func (in *rowsInput) open(stdin io.Reader, file string, f *importFlags) error {
-	var regular *os.File // if the input can be read again
+	var regular io.ReaderAt // if the input can be read again
 	source := stdin
 	if file != "-" {
 		opened, err := os.Open(file)
@@ -240,7 +241,7 @@ func maxRowBytes(f rows.Format) int {
 
 // checkText reports whether a file, or the beginning of a stream, is text. It returns an error for a text that is
 // not in the given encoding, or without one not in UTF-8.
-func checkText(regular *os.File, begun *bufio.Reader, encoding string) (bool, error) {
+func checkText(regular io.ReaderAt, begun *bufio.Reader, encoding string) (bool, error) {
 	if regular == nil {
 		head, _ := begun.Peek(begun.Buffered())
 		return input.Check(bytes.NewReader(head[:bytes.LastIndexByte(head, '\n')+1]))
@@ -253,7 +254,7 @@ func checkText(regular *os.File, begun *bufio.Reader, encoding string) (bool, er
 }
 
 // reopen returns the text of a file once more, to read it before the import does.
-func reopen(regular *os.File, encoding string) (input.Text, error) {
+func reopen(regular io.ReaderAt, encoding string) (input.Text, error) {
 	body, _, err := input.Unpack(io.NewSectionReader(regular, 0, math.MaxInt64))
 	if err != nil {
 		return input.Text{}, err
@@ -332,9 +333,7 @@ func (in *rowsInput) openWorkbook(body io.Reader, f *importFlags) error {
 	if err := workbook.WriteCSV(sheet, body, f.sheet); err != nil {
 		return err
 	}
-	if in.size, err = sheet.Seek(0, io.SeekEnd); err != nil {
-		return err
-	}
+	in.size = sheet.Size()
 	in.read.Store(0)
 	again := func() (*bufio.Reader, error) {
 		return bufio.NewReaderSize(io.NewSectionReader(sheet, 0, in.size), 1<<20), nil
@@ -404,7 +403,7 @@ func (in *rowsInput) openTable(text input.Text, kind fileKind, again func() (*bu
 
 // openParquet opens a Parquet file. Its end has to be read first, so the content of a pipe or of a compressed file is
 // copied into a temporary file.
-func (in *rowsInput) openParquet(body io.Reader, regular *os.File, packed string, f *importFlags) error {
+func (in *rowsInput) openParquet(body io.Reader, regular io.ReaderAt, packed string, f *importFlags) error {
 	if regular == nil || packed != "" {
 		var err error
 		if regular, err = in.spool(body); err != nil {
@@ -425,7 +424,7 @@ func (in *rowsInput) openParquet(body io.Reader, regular *os.File, packed string
 }
 
 // spool copies the rest of an input into a temporary file, which ends with the import.
-func (in *rowsInput) spool(body io.Reader) (*os.File, error) {
+func (in *rowsInput) spool(body io.Reader) (*tempfile.File, error) {
 	spool, err := in.temporary()
 	if err != nil {
 		return nil, err
@@ -437,13 +436,13 @@ func (in *rowsInput) spool(body io.Reader) (*os.File, error) {
 }
 
 // temporary returns an empty file that ends with the import.
-func (in *rowsInput) temporary() (*os.File, error) {
-	file, err := os.CreateTemp("", "kvctl-import-*")
+func (in *rowsInput) temporary() (*tempfile.File, error) {
+	file, err := tempfile.Create("", "kvctl-import-*")
 	if err != nil {
 		return nil, err
 	}
 	in.closers = append(in.closers, file)
-	return file, os.Remove(file.Name())
+	return file, nil
 }
 
 // countingReaderAt counts the bytes that are read from a file.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"hash/maphash"
 	"io"
-	"os"
 	"time"
 
 	"github.com/kvasirdb/kvasir/client"
@@ -14,7 +13,7 @@ import (
 )
 
 // openJSON opens a file of JSON objects, or what another database wrote as JSON.
-func (in *rowsInput) openJSON(text input.Text, file string, regular *os.File, f *importFlags) error {
+func (in *rowsInput) openJSON(text input.Text, file string, regular io.ReaderAt, f *importFlags) error {
 	fields := rows.Fields{Key: f.keyField, Value: f.valueField}
 	origin, err := rows.OriginOf(text.Reader, fields)
 	if err == nil {
@@ -34,7 +33,7 @@ func (in *rowsInput) openJSON(text input.Text, file string, regular *os.File, f 
 // openForeign opens a file of another database. The last record may be the first one that is unclear, such as a key
 // with a lease, and nothing may be stored of an unclear file. So the file is read once before the import, and a
 // stream is copied into a temporary file.
-func (in *rowsInput) openForeign(text input.Text, origin rows.Origin, regular *os.File, f *importFlags) error {
+func (in *rowsInput) openForeign(text input.Text, origin rows.Origin, regular io.ReaderAt, f *importFlags) error {
 	var first, second io.Reader = nil, text
 	if regular == nil {
 		spool, err := in.spool(text)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"os"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/bulk/input"
@@ -26,7 +25,7 @@ type snapshotSource struct {
 }
 
 // openSnapshot opens an RDB file. If that can be read twice, damage is found before anything is stored: only its end has a checksum.
-func (in *rowsInput) openSnapshot(body *bufio.Reader, regular *os.File, f *importFlags) error {
+func (in *rowsInput) openSnapshot(body *bufio.Reader, regular io.ReaderAt, f *importFlags) error {
 	if f.kind != kindGuessed || f.keyColumnGiven || f.fit(kindRedis) != nil {
 		return terminal.Usagef("the flags for formats, columns and fields cannot be used with a Redis snapshot")
 	}

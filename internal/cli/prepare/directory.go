@@ -22,6 +22,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/cli/connect"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -29,6 +30,7 @@ import (
 // The files of a directory.
 const (
 	planFile, tokenFile, gossipFile = "cluster.yaml", "app.token", "gossip.key"
+	encryptionFile                  = "encryption.key"
 	authorityDir, hostsDir          = "tls", "hosts"
 )
 
@@ -46,6 +48,8 @@ type plan struct {
 	Name     string   `yaml:"name"`
 	Hosts    []string `yaml:"hosts"`
 	Founders int      `yaml:"founders"`
+	// Encrypt is set if the hosts that are prepared from now on encrypt their data directories.
+	Encrypt bool `yaml:"encrypt,omitempty"`
 	// Replacements are in the order in which they were prepared. A replaced host stays in Hosts, so that no name is used twice.
 	Replacements []replacement `yaml:"replacements,omitempty"`
 }
@@ -55,10 +59,14 @@ type directory struct {
 	plan
 	path  string
 	renew bool
+	// beginsToEncrypt is set in the run that sets plan.Encrypt.
+	beginsToEncrypt bool
 	// These are set by write.
 	authority        *authority.Authority
 	administrator    secure.TLSFiles
 	token, gossipKey string
+	// encryptionKeys is the content of the hosts' key file, or nil.
+	encryptionKeys []byte
 	// prometheusToken is "" if its file is missing.
 	prometheusToken string
 	// expires is when the administrator's certificate does. After a renewal, all certificates expire then.
@@ -92,6 +100,9 @@ func addresses(hosts []string, port string) []string {
 // write writes the files that are missing. The plan is the last one, so a run that has failed can be repeated.
 func (d *directory) write() error {
 	if err := d.secrets(); err != nil {
+		return err
+	}
+	if err := d.readEncryptionKeys(); err != nil {
 		return err
 	}
 	admin, err := d.certificate(authority.Client, administrator)
@@ -148,6 +159,26 @@ func (d *directory) secrets() (err error) {
 	return err
 }
 
+// readEncryptionKeys generates a key only once: hosts with different keys would need different copies to be kept safe.
+func (d *directory) readEncryptionKeys() (err error) {
+	if !d.Encrypt {
+		return nil
+	}
+	path := filepath.Join(d.path, encryptionFile)
+	if d.beginsToEncrypt {
+		if err := writeNew(path, []byte(masterkey.New().Text())); err != nil {
+			return err
+		}
+	}
+	if d.encryptionKeys, err = os.ReadFile(path); err != nil {
+		return fmt.Errorf("%w: restore it from your copy of %s", err, d.path)
+	}
+	if _, err := masterkey.Parse(string(d.encryptionKeys)); err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return nil
+}
+
 func newToken() string { return connect.TokenPrefix + rand.Text() }
 
 // hashOf returns a token's hash as the bootstrap settings take it, or "" if there is no token.
@@ -196,8 +227,14 @@ func (d *directory) writeHost(host string) error {
 			return err
 		}
 	}
+	if d.Encrypt {
+		if err := atomicfile.Write(filepath.Join(dir, encryptionFile), d.encryptionKeys, 0o600); err != nil {
+			return err
+		}
+	}
 	values, names := map[string]any{
-		"Host": host, "Node": d.nodeOf(host), "Orchestrator": orchestrator, "Orchestrators": d.orchestrators(), "Founders": d.Founders,
+		"Encrypt": d.Encrypt,
+		"Host":    host, "Node": d.nodeOf(host), "Orchestrator": orchestrator, "Orchestrators": d.orchestrators(), "Founders": d.Founders,
 		"Joins":     slices.Index(d.Hosts, host) >= d.Founders,
 		"GossipKey": d.gossipKey, "Administrator": administrator, "TokenHash": hashOf(d.token), "PrometheusTokenHash": hashOf(d.prometheusToken),
 	}, []string{"install.sh", "kvnode.yaml"}

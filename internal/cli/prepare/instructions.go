@@ -20,6 +20,9 @@ func (d *directory) print(term *terminal.Terminal, added []string) error {
 	if len(d.active()) < 3 {
 		term.Warn("with fewer than three machines, the cluster stops when one fails")
 	}
+	if d.beginsToEncrypt && len(added) < len(d.Hosts) {
+		term.Warn("the settings of the existing hosts were not changed: see \"An existing cluster\" in docs/operate/encryption.md")
+	}
 	if d.prometheusToken == "" {
 		term.Warn("Prometheus has no token in this directory. To create one, run:\n  kvctl user add prometheus\n  kvctl user token add prometheus --out %s",
 			parse.ShellWord(d.prometheusTokenPath()))
@@ -34,8 +37,12 @@ func (d *directory) print(term *terminal.Terminal, added []string) error {
 			fmt.Fprintln(w, "Prepared a new cluster, with its own certificate authority (CA).")
 		}
 		fmt.Fprintf(w, "%s has the files for %s. Keep the directory secret, and keep a copy.\n", d.path, strings.Join(d.active(), ", "))
+		if d.beginsToEncrypt {
+			fmt.Fprintf(w, "Without the key in %s, nobody can read the data. On each host, put /var/lib/kvasir on another disk than /etc.\n",
+				filepath.Join(d.path, encryptionFile))
+		}
 		switch {
-		case founding || (len(added) == 0 && !d.renew):
+		case founding || (len(added) == 0 && !d.renew && !d.beginsToEncrypt):
 			d.printInstallation(w, d.active())
 			fmt.Fprint(w, "Then:\n  kvctl health --wait\n")
 			d.printClients(w)

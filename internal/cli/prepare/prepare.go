@@ -22,6 +22,7 @@ const contextName = "production"
 
 func ClusterPrepare(term *terminal.Terminal, cluster *connect.Connection) *cobra.Command {
 	d, name, replaced, isNew := &directory{}, "", "", false
+	var encrypt bool
 	cmd := &cobra.Command{
 		Use: "prepare [HOST...]", Short: "Write the settings, certificates and keys for the machines of a new cluster",
 		Long: `Writes a directory for each host, with its settings, its certificate, and a script that installs
@@ -49,6 +50,9 @@ refused, unless you ask for a second cluster with --new.`,
 		RunE: func(_ *cobra.Command, hosts []string) error {
 			if err := d.load(); err != nil {
 				return err
+			}
+			if encrypt && !d.Encrypt {
+				d.Encrypt, d.beginsToEncrypt = true, true
 			}
 			hosts = topology.Convert(hosts, strings.ToLower)
 			switch founding := d.Founders == 0; {
@@ -82,6 +86,7 @@ refused, unless you ask for a second cluster with --new.`,
 	cmd.Flags().StringVar(&name, "name", "", "host name that all certificates share, for applications (default kvasir)")
 	cmd.Flags().BoolVar(&d.renew, "renew", false, "issue all certificates again, for another year")
 	cmd.Flags().BoolVar(&isNew, "new", false, "prepare a second cluster, with a certificate authority and keys of its own")
+	cmd.Flags().BoolVar(&encrypt, "encrypt", false, "encrypt the data directories of the new hosts, with a key in /etc/kvasir/encryption.key")
 	cmd.Flags().StringVar(&replaced, "replace", "", "old host that the new host replaces")
 	terminal.Excludes(cmd, "new", "renew", "replace")
 	return cmd

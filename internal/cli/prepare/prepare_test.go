@@ -218,3 +218,40 @@ func TestInstallScript(t *testing.T) {
 		t.Errorf("on a host with Kvasir:\n%s", out)
 	}
 }
+
+// The scripts of existing hosts install no key, so to run them again would seem to encrypt, and would not.
+func TestEncryptionOfPreparedHostsIsNoInstallation(t *testing.T) {
+	dir, config := filepath.Join(t.TempDir(), "cluster"), t.TempDir()
+	prepare := func(args ...string) clitest.Ran {
+		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, append([]string{"cluster", "prepare", "--dir", dir}, args...)...)
+	}
+	prepare("kv1", "kv2", "kv3").Want(t, 0, "install.sh")
+	if out := prepare("--encrypt").Want(t, 0, "An existing cluster").Stdout; strings.Contains(out, "install.sh") {
+		t.Errorf("the instructions are:\n%s", out)
+	}
+}
+
+func TestPrepareWithEncryption(t *testing.T) {
+	dir, config := filepath.Join(t.TempDir(), "cluster"), t.TempDir()
+	prepare := func(args ...string) clitest.Ran {
+		return clitest.Run(t, func(a *cli.App) { a.ConfigDir = config }, append([]string{"cluster", "prepare", "--dir", dir}, args...)...)
+	}
+	prepare("kv1", "kv2", "kv3", "--encrypt").Want(t, 0, "nobody can read the data")
+	prepare("kv4").Want(t, 0)
+	files := filesOf(t, dir)
+	for _, host := range []string{"hosts/kv1/", "hosts/kv4/"} {
+		if key := files[host+"encryption.key"]; key == "" || key != files["encryption.key"] {
+			t.Errorf("%s has another key", host)
+		}
+		if !strings.Contains(files[host+"kvnode.yaml"], "key_file: /etc/kvasir/encryption.key") || !strings.Contains(files[host+"install.sh"], "kvasir encryption.key /etc/kvasir\n") {
+			t.Errorf("%s does not use its key", host)
+		}
+	}
+	if settings := files["hosts/kv1/kvorch.yaml"]; !strings.Contains(settings, "key_file:") || !strings.Contains(settings, "require_encryption: on") {
+		t.Errorf("kvorch.yaml:\n%s", settings)
+	}
+	if err := os.Remove(filepath.Join(dir, "encryption.key")); err != nil {
+		t.Fatal(err)
+	}
+	prepare("kv5", "--encrypt").Want(t, 1, "restore it from your copy")
+}

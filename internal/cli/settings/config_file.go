@@ -103,11 +103,11 @@ var (
 	nodeSettings = []string{
 		"name", "zone", "region", "role", "data_dir", "orchestrators", "listen", "admin_listen", "gossip_listen", "redis_listen", "redis_sentinel_port", "redis_replica_port", "redis_cluster_listen", "http_listen", "http_hosts", "advertise", "admin_advertise", "gossip_advertise",
 		"cache_bytes", "record_cache_bytes", "memtable_bytes", "min_blob_bytes", "cpu_limit", "min_free_disk_bytes", "scrub_cycle", "scrub_bytes_per_second",
-		"move_bytes_per_second", "move_commit_delay", "drain_timeout", "disk_stall_after", "ready_when", "on_removed", "tls.", "admin_tls", "gossip_key", "backup_key_file", "log.", "audit.",
+		"move_bytes_per_second", "move_commit_delay", "drain_timeout", "disk_stall_after", "ready_when", "on_removed", "tls.", "admin_tls", "gossip_key", "backup_key_file", "encryption.", "log.", "audit.",
 		"console", "console_data", "console_grafana", "stop_wait", "insecure",
 	}
 	orchestratorSettings = []string{
-		"name", "data_dir", "listen", "admin_listen", "gossip_listen", "raft_listen", "peers", "join_existing", "bootstrap.", "recover", "election_timeout", "hold_version", "provisioner.", "tls.", "admin_tls", "gossip_key", "log.", "audit.",
+		"name", "data_dir", "listen", "admin_listen", "gossip_listen", "raft_listen", "peers", "join_existing", "bootstrap.", "recover", "election_timeout", "hold_version", "provisioner.", "tls.", "admin_tls", "gossip_key", "encryption.", "log.", "audit.",
 		"console", "console_data", "console_grafana", "stop_wait", "insecure",
 	}
 )

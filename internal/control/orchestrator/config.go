@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -20,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/provision"
 	"github.com/kvasirdb/kvasir/internal/core/ring"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -87,7 +89,8 @@ type Config struct {
 	Provision provision.Config `yaml:"provisioner"`
 	// TLS names PEM files: all three or none. It protects gRPC and Raft. Gossip has a key of its
 	// own.
-	TLS secure.TLSFiles `yaml:"tls"`
+	TLS        secure.TLSFiles  `yaml:"tls"`
+	Encryption masterkey.Source `yaml:"encryption,omitempty"`
 	// AdminTLS is auto, on or off. Default auto.
 	AdminTLS string `yaml:"admin_tls,omitempty" onoff:"true" help:"on: admin_listen has TLS and asks for a certificate, a token or a password, except for /livez and /readyz; off: it needs no login; auto: on if the process has TLS"`
 	// GossipKey encrypts gossip: 16, 24 or 32 bytes in base64, the same on all processes.
@@ -129,6 +132,8 @@ type Seams struct {
 	WallClock func() int64
 	// BootClock is boottime.Now.
 	BootClock func() time.Duration
+	// ReadKeys is Encryption.Read.
+	ReadKeys func(context.Context) (masterkey.Keys, error)
 	// Metrics is called with the registry of the orchestrator, before its parts register.
 	Metrics func(*prometheus.Registry)
 	// Version is the highest cluster version that the orchestrator supports, so that it passes for another release.
@@ -239,6 +244,13 @@ func (c *Config) Validate() error {
 	if s.Access == topology.AccessOn && c.TLS == (secure.TLSFiles{}) {
 		bad("bootstrap.access", errors.New("on needs tls: without certificates no process would let another one in"))
 	}
+	passesCommand := c.Provision.Kind == provision.KindDocker || c.Provision.Kind == provision.KindExec
+	if passesCommand && strings.Contains(strings.Join(c.Encryption.KeyCommand, " "), ",") {
+		bad("encryption.key_command", errors.New("launched nodes cannot be given an argument with a comma: put the command into a script"))
+	}
+	if s.RequireEncryption == topology.On && !c.Encryption.IsSet() {
+		bad("bootstrap.require_encryption", errors.New("on needs encryption.key_file or encryption.key_command"))
+	}
 	if c.ElectionTimeout < 50*time.Millisecond || c.ElectionTimeout > time.Minute {
 		bad("election_timeout", fmt.Errorf("%s: want 50ms to 1m", c.ElectionTimeout))
 	}
@@ -249,6 +261,7 @@ func (c *Config) Validate() error {
 		errs = append(errs, err)
 	}
 	bad("tls", c.TLS.Check())
+	bad("encryption", c.Encryption.Check(c.DataDir))
 	bad("admin_tls", admin.CheckTLS(c.AdminTLS, c.TLS))
 	_, err = rpc.DecodeKey(c.GossipKey)
 	bad("gossip_key", err)

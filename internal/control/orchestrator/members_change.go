@@ -11,6 +11,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/control/raftgroup"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/atrest"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -99,6 +100,8 @@ func checkNewcomer(t *topology.Topology, all []member, newcomer *adminv1.Orchest
 		return unknownOrchestrator(all, replaces)
 	case topology.Version(newcomer.GetLevel()) < t.Version:
 		return refuseMembership("the cluster has version %d, and orchestrator %s supports versions up to %d: upgrade it", t.Version, name, newcomer.GetLevel())
+	case t.Settings.RequireEncryption == topology.On && newcomer.GetEncryption() == nil:
+		return atrest.Unencrypted("orchestrator", name)
 	case indexOf(all, name) >= 0:
 		return refuseMembership("the cluster already has an orchestrator %s at another address: give the new one another name", name)
 	case newcomer.GetRaftState() != "absent" || newcomer.GetEpoch() != 0:

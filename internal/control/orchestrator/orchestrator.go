@@ -28,8 +28,10 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/boottime"
 	"github.com/kvasirdb/kvasir/internal/sys/cgroup"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/transport/access"
 	"github.com/kvasirdb/kvasir/internal/transport/admin"
+	"github.com/kvasirdb/kvasir/internal/transport/atrest"
 	"github.com/kvasirdb/kvasir/internal/transport/gossip"
 	"github.com/kvasirdb/kvasir/internal/transport/port"
 	"github.com/kvasirdb/kvasir/internal/transport/rpc"
@@ -88,6 +90,9 @@ type Orchestrator struct {
 	stopOnce   sync.Once
 	cancel     context.CancelFunc
 	workers    sync.WaitGroup
+	// masterKeys are what the key's source had at the start.
+	masterKeys masterkey.Keys
+	keyKeeper  *atrest.Keeper
 }
 
 // Start starts an orchestrator and returns once it takes part in Raft.
@@ -100,10 +105,20 @@ func Start(cfg Config) (*Orchestrator, error) {
 		return nil, err
 	}
 	cfg.Seams.setDefaults(security)
+	if cfg.Seams.ReadKeys == nil {
+		cfg.Seams.ReadKeys = cfg.Encryption.Read
+	}
+	masterKeys, err := atrest.KeysFor(context.Background(), cfg.Seams.FS, cfg.DataDir, cfg.Seams.ReadKeys)
+	if err != nil {
+		return nil, err
+	}
+	if r := cfg.Recovery; r != nil && r.Topology.Settings.RequireEncryption == topology.On && len(masterKeys) == 0 {
+		return nil, atrest.Unencrypted("orchestrator", cfg.Name)
+	}
 	o := &Orchestrator{
 		cfg: cfg, transport: rpc.Transport{Dial: cfg.Seams.Dial, Identify: cfg.Seams.Identify, Security: security, Logger: cfg.Logger}, started: time.Now(),
 		machine: &machine{seams: cfg.Seams, fatal: cfg.Fatal}, stopping: make(chan struct{}), registry: admin.NewRegistry(cfg.Software),
-		membership: make(chan struct{}, 1),
+		membership: make(chan struct{}, 1), masterKeys: masterKeys,
 	}
 	self, _ := cfg.Self()
 	o.transport.Ports = &port.Set{
@@ -171,6 +186,8 @@ func (o *Orchestrator) open(run context.Context) error {
 	if err := o.openRaft(); err != nil {
 		return err
 	}
+	o.keyKeeper = o.newKeyKeeper()
+	o.workers.Go(func() { o.keyKeeper.Run(run) })
 	if o.positions, err = witness.OpenKeeper(witness.KeeperConfig{
 		FS: o.cfg.Seams.FS, Dir: o.cfg.DataDir, Cluster: o.clusterID, Removed: func(node uint64) bool { return o.machine.topology().Removed(node) }, Logger: o.cfg.Logger,
 	}); err != nil {
@@ -203,6 +220,7 @@ func (o *Orchestrator) open(run context.Context) error {
 	o.workers.Go(func() { o.lead(run) })
 	o.workers.Go(func() { o.abdicateWhenSlow(run) })
 	o.workers.Go(func() { o.keepVersion(run) })
+	o.workers.Go(func() { o.endIfKeyRequired(run) })
 	o.workers.Go(func() { o.keepMembership(run) })
 	o.workers.Go(func() { o.startGossipAndProbes(run) })
 	o.workers.Go(func() { o.backups.run(run) })
@@ -230,9 +248,9 @@ func (o *Orchestrator) openRaft() error {
 		group = r.Topology.Recovery
 	}
 	o.raft, err = raftgroup.Open(raftgroup.Config{
-		Name: o.cfg.Name, Servers: servers, Join: o.cfg.Join, Group: group, FS: o.cfg.Seams.FS, Dir: o.cfg.DataDir, Streams: streams,
+		Name: o.cfg.Name, Servers: servers, Join: o.cfg.Join, Group: group, FS: o.cfg.Seams.FS, Dir: o.cfg.DataDir, MasterKeys: o.masterKeys, Streams: streams,
 		HeartbeatTimeout: o.cfg.ElectionTimeout, ElectionTimeout: o.cfg.ElectionTimeout, LeaderLease: o.cfg.ElectionTimeout / 2,
-		Logger: o.cfg.Logger, Fatal: o.cfg.Fatal, CheckCommand: o.machine.checkCommand,
+		RequiresKey: o.requiresKey, Logger: o.cfg.Logger, Fatal: o.raftFailed, CheckCommand: o.machine.checkCommand,
 	}, o.machine)
 	if errors.Is(err, raftgroup.ErrOtherGroup) {
 		return fmt.Errorf("recover: %s belongs to an orchestrator of another generation: give this one an empty data_dir, and make sure that the other one is not started again: %w", o.cfg.DataDir, err)
@@ -313,6 +331,7 @@ func (o *Orchestrator) startServer(guard *access.Guard) {
 	adminv1.RegisterControlServiceServer(o.server, controlService{o: o})
 	adminv1.RegisterStatusServiceServer(o.server, statusService{o: o})
 	adminv1.RegisterPositionServiceServer(o.server, o.positions)
+	adminv1.RegisterEncryptionServiceServer(o.server, o.keyKeeper)
 	adminv1.RegisterProcessServiceServer(o.server, rpc.Process{
 		Name: o.cfg.Name, Software: o.cfg.Software, RunID: rand.Text(), Started: o.started, Ready: o.refusal, BeginRestart: o.cfg.Restart,
 		Topology: o.machine.topology,

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/control/clusterstate"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/transport/atrest"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	"github.com/kvasirdb/kvasir/internal/transport/witness"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -41,6 +42,9 @@ func (s controlService) RegisterNode(ctx context.Context, r *adminv1.RegisterNod
 		if topology.Version(r.GetLevel()) < t.Version {
 			return nil, kverror.Errorf(codes.FailedPrecondition, kverror.ReasonOlderSoftware,
 				"the cluster has version %d, and node %s supports versions up to %d: upgrade it", t.Version, r.GetName(), r.GetLevel())
+		}
+		if t.Settings.RequireEncryption == topology.On && !r.GetEncrypted() {
+			return nil, atrest.Unencrypted("node", r.GetName())
 		}
 		// Provisioners know only zones.
 		if n.Region = r.GetRegion(); t.Settings.Regions != "" {

@@ -32,6 +32,9 @@ func (s controlService) UpdateSettings(ctx context.Context, r *adminv1.UpdateSet
 	if err := s.o.checkMode(ctx, state.Topology, u.after.Settings.Access); err != nil {
 		return nil, err
 	}
+	if err := s.o.checkAllEncrypted(ctx, state.Topology, u.after.Settings); err != nil {
+		return nil, err
+	}
 	if err := keepsOut(state.Topology, u.after.Settings.Access, access.From(ctx)); err != nil {
 		return nil, err
 	}
@@ -79,6 +82,11 @@ func updateSettings(s *clusterstate.State, r *adminv1.UpdateSettingsRequest) (se
 	}
 	if next.RedisValueBytes != 0 {
 		if err := t.NeedVersion(topology.VersionConversions, topology.KeyRedisValueBytes); err != nil {
+			return u, err
+		}
+	}
+	if next.RequireEncryption == topology.On {
+		if err := t.NeedVersion(topology.VersionEncryption, topology.KeyRequireEncryption); err != nil {
 			return u, err
 		}
 	}

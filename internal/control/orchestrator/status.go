@@ -89,7 +89,7 @@ func (o *Orchestrator) status() *adminv1.OrchestratorStatus {
 		Name: o.cfg.Name, RaftState: r.State, Leader: r.Leader, Term: r.Term, AppliedIndex: r.Applied,
 		UptimeMs: uint64(time.Since(o.started).Milliseconds()), Software: o.cfg.Software,
 		Access: o.transport.AccessStatus(), SupportsConditional: true, Level: uint32(o.cfg.Seams.version()), HeldVersion: uint32(o.cfg.HoldVersion),
-		RaftAddress: self.RaftAddress, FoundsAlone: len(o.cfg.Peers) == 1 && !o.cfg.Join,
+		RaftAddress: self.RaftAddress, FoundsAlone: len(o.cfg.Peers) == 1 && !o.cfg.Join, Encryption: o.keyKeeper.Status(),
 	}
 	disk := o.raft.Disk()
 	s.SlowSyncMs, s.SlowForMs = uint64(disk.Delay.Milliseconds()), uint64(disk.Chronic.Milliseconds())

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/topology"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 )
 
 // The kinds of provisioners. With KindRecommend there is none: the orchestrators only say
@@ -41,14 +42,22 @@ type Config struct {
 
 	// Insecure is set by the process if it serves other machines without TLS. The nodes that it launches then have to do that, too.
 	Insecure bool `yaml:"-"`
+	// Encryption is set by the process to the source of its own keys. The nodes that it launches use the same one.
+	Encryption masterkey.Source `yaml:"-"`
 }
 
 // nodeEnvironment returns the settings that launched nodes take over from the orchestrator, as NAME=VALUE.
-func (c *Config) nodeEnvironment() []string {
+func (c *Config) nodeEnvironment() (env []string) {
 	if c.Insecure {
-		return []string{"KVNODE_INSECURE=on"}
+		env = append(env, "KVNODE_INSECURE=on")
 	}
-	return nil
+	if file := c.Encryption.KeyFile; file != "" {
+		env = append(env, "KVNODE_ENCRYPTION__KEY_FILE="+file)
+	}
+	if command := c.Encryption.KeyCommand; len(command) > 0 {
+		env = append(env, "KVNODE_ENCRYPTION__KEY_COMMAND="+strings.Join(command, ","))
+	}
+	return env
 }
 
 // ProcessConfig is for processes of a development cluster on this machine.

@@ -102,7 +102,7 @@ func (a *admission) meet(servers ...raft.Server) {
 	}
 }
 
-// run returns once this server may take part, or with ErrClosed if it stops before.
+// run returns once this server may take part, with ErrKeyRequired if it may not, or with ErrClosed if it stops before.
 func (a *admission) run() error {
 	defer a.calls.Wait()
 	defer close(a.ended)
@@ -120,8 +120,17 @@ func (a *admission) run() error {
 			a.note(got)
 		case call := <-a.r.transport.Consumer():
 			a.r.transport.book.note(call)
-			if leader, term := a.answer(call); leader != nil {
-				return errors.Join(a.keepGroup(), a.promise(term, leader), a.r.store.SetUint64(stableAdmitted, term))
+			leader, term := a.answer(call)
+			if leader == nil {
+				continue
+			}
+			switch err := a.checkKey(*leader); {
+			case err == nil:
+				return errors.Join(a.keepGroup(), a.promise(term, leader.Addr), a.r.store.SetUint64(stableAdmitted, term))
+			case errors.Is(err, ErrKeyRequired):
+				return err
+			default:
+				a.r.logger.Debug("the leader does not say whether the group requires a key", "leader", string(leader.ID), "error", err)
 			}
 		}
 	}
@@ -252,7 +261,7 @@ func (a *admission) promise(term uint64, candidate []byte) error {
 
 // answer answers a call of another server. Once an entry was committed without this server in a new term, it returns that
 // term and its leader.
-func (a *admission) answer(call raft.RPC) (leader []byte, term uint64) {
+func (a *admission) answer(call raft.RPC) (leader *raft.RPCHeader, term uint64) {
 	switch req := call.Command.(type) {
 	case *raft.RequestPreVoteRequest:
 		// Only servers with an empty store ask in term 0.
@@ -276,13 +285,13 @@ func (a *admission) answer(call raft.RPC) (leader []byte, term uint64) {
 
 // hear weighs what a leader has sent. committed tells that an entry of its term is committed. The leader has counted no
 // acknowledgement of this server for it if the term is new.
-func (a *admission) hear(from raft.RPCHeader, term uint64, committed bool) ([]byte, uint64) {
+func (a *admission) hear(from raft.RPCHeader, term uint64, committed bool) (*raft.RPCHeader, uint64) {
 	switch {
 	case term == 0: // a pipeline asks who answers
 	case a.floor == 0:
 		a.meet(raft.Server{ID: raft.ServerID(from.ID), Address: raft.ServerAddress(from.Addr)})
 	case term > a.floor && committed:
-		return from.Addr, term
+		return &from, term
 	case term <= a.floor && time.Since(a.renewed) > renewInterval:
 		a.renewed = time.Now()
 		a.calls.Go(func() {

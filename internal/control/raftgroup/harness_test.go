@@ -14,6 +14,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/encrypted"
 )
 
 // network carries streams between servers in memory. A server that is cut off loses
@@ -113,6 +115,9 @@ func (n *network) setCut(at string, cut bool) {
 		c.Close()
 	}
 }
+
+// requireKey is the command after which a ledger wants each server to have a key.
+const requireKey = "1000"
 
 // ledger is a state machine that remembers its commands.
 type ledger struct {
@@ -226,7 +231,11 @@ func (c *cluster) start(name string) {
 	m := c.members[name]
 	cfg := c.config
 	cfg.Name, cfg.FS, cfg.Streams = name, m.fs, c.net.listen(c.address(name))
-	m.sm = &ledger{}
+	if cfg.MasterKeys == nil {
+		cfg.MasterKeys = encrypted.Keys
+	}
+	sm := &ledger{}
+	m.sm, cfg.RequiresKey = sm, func() bool { return slices.Contains(sm.all(), requireKey) }
 	r, err := Open(cfg, m.sm)
 	if err != nil {
 		c.t.Fatalf("open %s: %v", name, err)

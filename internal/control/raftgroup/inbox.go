@@ -16,6 +16,8 @@ type inbox struct {
 	voting *atomic.Pointer[raft.Raft]
 	self   raft.RPCHeader
 	calls  chan raft.RPC
+	// keyQuestion takes the question of admission.checkKey. It does not block.
+	keyQuestion func(raft.RPC)
 }
 
 // Consumer implements raft.Transport.
@@ -49,12 +51,16 @@ func (in *inbox) run(server *raft.Raft, stop <-chan struct{}) {
 	}
 }
 
-// answer answers the calls that the library must not get, and reports whether it has. These are the question of an empty server for
-// the term and the voters (see admission.query), and everything about elections while this server catches up.
+// answer answers the calls that the library must not get, and reports whether it has. These are the questions of an empty server
+// (see admission.query and admission.checkKey), and everything about elections while this server catches up.
 func (in *inbox) answer(server *raft.Raft, call raft.RPC) bool {
 	votes := in.voting.Load() != nil
 	switch req := call.Command.(type) {
 	case *raft.RequestVoteRequest:
+		if isKeyQuestion(req) {
+			in.keyQuestion(call)
+			return true
+		}
 		if votes && req.Term != 0 {
 			return false
 		}

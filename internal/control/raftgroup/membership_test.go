@@ -9,6 +9,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/encrypted"
 )
 
 // change makes a membership change on the leader, again if the leader changes meanwhile.
@@ -96,7 +98,7 @@ func TestServerThatCatchesUpElectsNobody(t *testing.T) {
 		c.mustHave(1, 10)
 		term := c.members[c.leader()].r.Status().Term
 		c.crash("a")
-		s, err := openStore(early, "raft", c.config.withDefaults().Logger, c.config.Fatal)
+		s, err := openStore(early, "raft", encrypted.Keys, c.config.withDefaults().Logger, c.config.Fatal)
 		if err != nil {
 			t.Fatal(err)
 		}

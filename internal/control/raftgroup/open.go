@@ -13,13 +13,15 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/kvasirdb/kvasir/internal/sys/cryptfs"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
 // openOrReplaceStore opens the store of a server. A damaged one must not vote again: it could help to elect a leader that lacks agreed
 // changes. If there are other servers, it is set aside, and the server learns everything from them, as after the loss of its disk.
 func openOrReplaceStore(cfg Config) (*store, error) {
-	s, damage := openStore(cfg.FS, cfg.Dir, cfg.Logger, cfg.Fatal)
+	s, damage := openStore(cfg.FS, cfg.Dir, cfg.MasterKeys, cfg.Logger, cfg.Fatal)
 	if !errors.Is(damage, errDamaged) {
 		return s, damage
 	}
@@ -32,7 +34,7 @@ func openOrReplaceStore(cfg Config) (*store, error) {
 	}
 	cfg.Logger.Error("the Raft store is damaged and was set aside: this orchestrator learns everything from the others, and votes again once a majority of them is running; check the disk, then delete the directory that was set aside",
 		"reason", damage, "set_aside", path)
-	return openStore(cfg.FS, cfg.Dir, cfg.Logger, cfg.Fatal)
+	return openStore(cfg.FS, cfg.Dir, cfg.MasterKeys, cfg.Logger, cfg.Fatal)
 }
 
 func setAside(fsys vfs.FS, dir string) (path string, _ error) {
@@ -40,7 +42,9 @@ func setAside(fsys vfs.FS, dir string) (path string, _ error) {
 	if err != nil {
 		return "", err
 	}
-	ofStore := func(name string) bool { return pebbledir.IsDatabaseFile(name) || name == markerName }
+	ofStore := func(name string) bool {
+		return pebbledir.IsDatabaseFile(name) || cryptfs.IsKeyFile(name) || name == markerName
+	}
 	path, err = pebbledir.SetAside(fsys, dir, time.Now().UTC().Format("20060102T150405.000Z"), ofStore)
 	return path, errors.Join(err, lock.Close())
 }
@@ -59,10 +63,10 @@ func lockStore(fsys vfs.FS, dir string) (*pebble.Lock, error) {
 
 // openStore opens or creates the store in dir. Failures that leave it unknown
 // what is on disk go to fatal.
-func openStore(fsys vfs.FS, dir string, logger *slog.Logger, fatal func(error)) (*store, error) {
+func openStore(disk vfs.FS, dir string, masters masterkey.Keys, logger *slog.Logger, fatal func(error)) (*store, error) {
 	failed := func(err error) { fatal(diskError(dir, err)) }
 	// Pebble may crash over a full disk before it says so.
-	fsys = vfs.OnDiskFull(fsys, func() { failed(syscall.ENOSPC) })
+	fsys := vfs.OnDiskFull(disk, func() { failed(syscall.ENOSPC) })
 	lock, err := lockStore(fsys, dir)
 	if err != nil {
 		return nil, err
@@ -70,6 +74,9 @@ func openStore(fsys vfs.FS, dir string, logger *slog.Logger, fatal func(error)) 
 	s := &store{dir: dir, fatal: failed, lock: lock, committing: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
 	s.committing <- struct{}{}
 	s.saving <- struct{}{}
+	if err := s.openKeyring(disk, masters, logger); err != nil {
+		return nil, errors.Join(openError(dir, err), lock.Close())
+	}
 	if err := s.openPebble(fsys, logger); err != nil {
 		return nil, errors.Join(openError(dir, err), lock.Close())
 	}
@@ -80,16 +87,31 @@ func openStore(fsys vfs.FS, dir string, logger *slog.Logger, fatal func(error)) 
 	return s, nil
 }
 
+// openKeyring gets the keys of the directory. The store is small, so it also encrypts each table that does not have the current key.
+func (s *store) openKeyring(disk vfs.FS, masters masterkey.Keys, logger *slog.Logger) (err error) {
+	if err := pebbledir.CheckNotMoving(disk, s.dir); err != nil {
+		return err
+	}
+	if s.keyring, err = cryptfs.Open(disk, s.dir, masters); err != nil {
+		return err
+	}
+	if err := s.keyring.CopyStaleTables(); err != nil {
+		logger.Warn("cannot encrypt a table with the current key", "dir", s.dir, "err", err)
+	}
+	return nil
+}
+
+// Keyring returns the keys of the store's directory, or nil if it is not encrypted.
+func (r *Raft) Keyring() *cryptfs.Keyring { return r.store.keyring }
+
 // openPebble opens the database, and creates it first where there is none. A
 // write-ahead log that was begun below the newest format says nothing about how
 // far it was synced, so that damage in its middle looks like its end. Such a log
 // is written by the first opening only, hence a second one before anything is
 // stored.
 func (s *store) openPebble(fsys vfs.FS, logger *slog.Logger) error {
-	if err := pebbledir.CheckNotMoving(fsys, s.dir); err != nil {
-		return err
-	}
-	found, err := pebble.Peek(s.dir, fsys)
+	files := s.keyring.Wrap(pebbledir.WithChecksums(fsys))
+	found, err := pebble.Peek(s.dir, files)
 	if err != nil {
 		return err
 	}
@@ -98,7 +120,7 @@ func (s *store) openPebble(fsys vfs.FS, logger *slog.Logger) error {
 	}
 	_, err = fsys.Stat(filepath.Join(s.dir, markerName))
 	opts := &pebble.Options{
-		FS:                 pebbledir.WithChecksums(fsys),
+		FS:                 files,
 		Lock:               s.lock,
 		FormatMajorVersion: pebbleFormat,
 		MaxOpenFiles:       100,
@@ -118,8 +140,13 @@ func (s *store) openPebble(fsys vfs.FS, logger *slog.Logger) error {
 			return err
 		}
 	}
-	s.db, err = pebble.Open(s.dir, opts)
-	return err
+	if s.db, err = pebble.Open(s.dir, opts); err != nil {
+		return err
+	}
+	if err := s.keyring.RemoveStaleManifest(files); err != nil {
+		logger.Warn("cannot remove the previous manifest, which is not encrypted with the current key", "dir", s.dir, "err", err)
+	}
+	return nil
 }
 
 // foundDamage ends a server that is running, so that its next start replaces the store. During a start, load meets the same damage.

@@ -195,6 +195,7 @@ func (r *Raft) startServer(cfg Config, sm StateMachine) error {
 		conf.HeartbeatTimeout, conf.ElectionTimeout = neverTimeout, neverTimeout
 	}
 	in := &inbox{transport: r.transport, store: r.store, voting: &r.raft, self: cfg.header(), calls: make(chan raft.RPC)}
+	in.keyQuestion = func(call raft.RPC) { r.workers.Go(func() { r.answerKeyQuestion(cfg, call) }) }
 	server, err := raft.NewRaft(conf, machine{to: sm}, r.store, r.store, r.store, in)
 	if err != nil {
 		return err

@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/encrypted"
 	"github.com/kvasirdb/kvasir/internal/test/harness/faultfs"
 )
 
@@ -63,7 +64,7 @@ func TestStoreOfAnotherServer(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	fsys := vfs.NewMem()
 	open := func(servers ...Server) error {
-		r, err := Open(Config{Name: servers[0].Name, Servers: servers, FS: fsys, Dir: "raft", Streams: newNetwork().listen(servers[0].Address)}, &ledger{})
+		r, err := Open(Config{Name: servers[0].Name, Servers: servers, FS: fsys, Dir: "raft", MasterKeys: encrypted.Keys, Streams: newNetwork().listen(servers[0].Address)}, &ledger{})
 		if err != nil {
 			return err
 		}
@@ -84,7 +85,7 @@ func TestStoreOfAnotherServer(t *testing.T) {
 // founded again.
 func TestFoundingCutShort(t *testing.T) {
 	fsys := vfs.NewMem()
-	s, err := openStore(fsys, "raft", slog.New(slog.DiscardHandler), func(err error) { panic(err) })
+	s, err := openStore(fsys, "raft", encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +93,7 @@ func TestFoundingCutShort(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustClose(t, s)
-	r, err := Open(Config{Name: "a", Servers: clusterServers[:1], FS: fsys, Dir: "raft", Streams: newNetwork().listen("a:1")}, &ledger{})
+	r, err := Open(Config{Name: "a", Servers: clusterServers[:1], FS: fsys, Dir: "raft", MasterKeys: encrypted.Keys, Streams: newNetwork().listen("a:1")}, &ledger{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +106,7 @@ func TestFoundingCutShort(t *testing.T) {
 func TestStateMachineRefusesSnapshot(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	fsys := vfs.NewMem()
-	s, err := openStore(fsys, "raft", slog.New(slog.DiscardHandler), func(err error) { panic(err) })
+	s, err := openStore(fsys, "raft", encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +118,7 @@ func TestStateMachineRefusesSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustClose(t, s)
-	_, err = Open(Config{Name: "a", Servers: clusterServers, FS: fsys, Dir: "raft", Streams: newNetwork().listen("a:1")}, &ledger{})
+	_, err = Open(Config{Name: "a", Servers: clusterServers, FS: fsys, Dir: "raft", MasterKeys: encrypted.Keys, Streams: newNetwork().listen("a:1")}, &ledger{})
 	if err == nil || !strings.Contains(err.Error(), "restoring the newest snapshot: bad snapshot") {
 		t.Errorf("Open: %v", err)
 	}
@@ -152,7 +153,7 @@ func TestFatal(t *testing.T) {
 				return nil
 			}))
 			failed := make(chan error)
-			s, err := openStore(fsys, "raft", slog.New(slog.DiscardHandler), func(err error) {
+			s, err := openStore(fsys, "raft", encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) {
 				failed <- err
 				select {} // It must not return.
 			})

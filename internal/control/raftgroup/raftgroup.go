@@ -15,6 +15,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 )
 
 // The errors of Propose, Barrier and VerifyLeader.
@@ -60,6 +62,10 @@ type Config struct {
 	FS vfs.FS
 	// Dir is the directory of the store. It belongs to this package alone.
 	Dir string
+	// MasterKeys encrypt the directory. Without any, it is not encrypted.
+	MasterKeys masterkey.Keys
+	// RequiresKey reports whether the state machine wants each server to have MasterKeys. Default: never.
+	RequiresKey func() bool
 	// Streams carries the traffic between the servers. Its address must be that of this server in Servers.
 	// Open takes it over and closes it, even if Open fails.
 	Streams raft.StreamLayer
@@ -118,6 +124,9 @@ func (c Config) withDefaults() Config {
 	c.SnapshotThreshold = cmp.Or(c.SnapshotThreshold, 1024)
 	c.TrailingLogs = cmp.Or(c.TrailingLogs, 4096)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if c.RequiresKey == nil {
+		c.RequiresKey = func() bool { return false }
+	}
 	if c.Fatal == nil {
 		c.Fatal = func(err error) { panic(err) }
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/hashicorp/raft"
 
+	"github.com/kvasirdb/kvasir/internal/sys/cryptfs"
 	"github.com/kvasirdb/kvasir/internal/sys/latency"
 )
 
@@ -46,6 +47,8 @@ type store struct {
 	lock   *pebble.Lock
 	db     *pebble.DB
 	marker *syncMarker
+	// keyring is nil if the directory is not encrypted.
+	keyring *cryptfs.Keyring
 	// loaded is set once the store is open.
 	loaded atomic.Bool
 	// committing holds one token; who has it may commit, and use marker and committedAt.

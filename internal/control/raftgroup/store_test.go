@@ -14,6 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
+
+	"github.com/kvasirdb/kvasir/internal/test/harness/encrypted"
 )
 
 // fataler is what both *testing.T and *rapid.T can do.
@@ -24,7 +26,7 @@ type fataler interface {
 
 func mustOpen(t fataler, fsys vfs.FS) *store {
 	t.Helper()
-	s, err := openStore(fsys, "data/raft", slog.New(slog.DiscardHandler), func(err error) { panic(err) })
+	s, err := openStore(encrypted.Disk(fsys), "data/raft", encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
 	if err != nil {
 		t.Fatalf("open: %v", err)
 	}
@@ -249,7 +251,7 @@ func TestLogStoreMatchesModel(t *testing.T) {
 
 func TestOpenRefuses(t *testing.T) {
 	open := func(fsys vfs.FS) error {
-		s, err := openStore(fsys, "data/raft", slog.New(slog.DiscardHandler), func(err error) { panic(err) })
+		s, err := openStore(encrypted.Disk(fsys), "data/raft", encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
 		if err == nil {
 			return s.close()
 		}
@@ -302,12 +304,12 @@ func TestOpenRefuses(t *testing.T) {
 	})
 	t.Run("in use on a real disk", func(t *testing.T) {
 		dir := t.TempDir() + "/data/raft"
-		s, err := openStore(vfs.Default, dir, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
+		s, err := openStore(vfs.Default, dir, encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer mustClose(t, s)
-		_, err = openStore(vfs.Default, dir, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
+		_, err = openStore(vfs.Default, dir, encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
 		if err == nil || !strings.Contains(err.Error(), "in use by another process") || !strings.Contains(err.Error(), dir) {
 			t.Fatalf("open: %v", err)
 		}
@@ -406,7 +408,7 @@ func TestDamagedLogIsNoticed(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	s, err = openStore(after, "data/raft", slog.New(slog.DiscardHandler), func(err error) { panic(err) })
+	s, err = openStore(after, "data/raft", encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
 	if err == nil {
 		last, _ := s.LastIndex()
 		mustClose(t, s)

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
+	"github.com/kvasirdb/kvasir/internal/test/harness/encrypted"
 )
 
 // newestLog returns the path of the write-ahead log that was being written.
@@ -89,7 +90,7 @@ func TestLostTailIsRefused(t *testing.T) {
 			fsys := voted(t)
 			rewrite(t, fsys, tc.file(t, fsys), tc.harm)
 			for range 2 {
-				s, err := openStore(fsys, dir, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
+				s, err := openStore(fsys, dir, encrypted.Keys, slog.New(slog.DiscardHandler), func(err error) { panic(err) })
 				if err == nil {
 					mustClose(t, s)
 					t.Fatal("the store was opened")
@@ -106,7 +107,7 @@ func TestLostTailIsRefused(t *testing.T) {
 func damagedServer(t *testing.T, servers int) (*Raft, vfs.FS, error) {
 	fsys := vfs.NewCrashableMem()
 	open := func() (*Raft, error) {
-		return Open(Config{Name: "a", Servers: clusterServers[:servers], FS: fsys, Dir: "raft", Streams: newNetwork().listen("a:1")}, &ledger{})
+		return Open(Config{Name: "a", Servers: clusterServers[:servers], FS: fsys, Dir: "raft", MasterKeys: encrypted.Keys, Streams: newNetwork().listen("a:1")}, &ledger{})
 	}
 	r, err := open()
 	if err != nil {

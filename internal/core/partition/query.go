@@ -70,8 +70,11 @@ func (q *Query) Covers(last, key []byte) bool {
 
 // Select returns the rows that a page covers which ends at last.
 func (q *Query) Select(rows Rows, last []byte) (out Rows) {
-	for _, r := range rows {
+	for i, r := range rows {
 		if q.Covers(last, r.Key) {
+			if out == nil && len(q.Keys) > 0 {
+				out = make(Rows, 0, min(len(q.Keys), len(rows)-i))
+			}
 			out = append(out, Row{Key: r.Key, Record: r.Record})
 		}
 	}

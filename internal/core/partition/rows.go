@@ -148,10 +148,15 @@ func always(_, _ Row) bool { return true }
 
 // LogRows returns what a replica adds to its log of changes when it accepts a head: a row for each key that the head has written, as if
 // that key had had the round (rule 12).
-func LogRows(vnode uint32, head record.Record) (out []changelog.Row, _ error) {
+func LogRows(vnode uint32, head record.Record) ([]changelog.Row, error) {
+	return SelectLogRows(vnode, head, func([]byte) bool { return true })
+}
+
+// SelectLogRows is LogRows for some keys. It does not decode the other rows.
+func SelectLogRows(vnode uint32, head record.Record, selects func(key []byte) bool) (out []changelog.Row, _ error) {
 	rows, err := DecodeRows(head.Payload)
 	for _, r := range rows {
-		if r.Time() != head.Version.Time || isLedgerPage(r.Key) || isSegment(r.Key) {
+		if r.Time() != head.Version.Time || isLedgerPage(r.Key) || isSegment(r.Key) || !selects(r.Key) {
 			continue
 		}
 		rec, err := r.Decode()

@@ -52,7 +52,9 @@ type Settings struct {
 	Rebalance Rebalance
 	// Access says whether nodes and orchestrators check who may do what.
 	Access AccessMode
-	Backup BackupSchedule
+	// RequireEncryption keeps processes out whose data directories are not encrypted.
+	RequireEncryption Switch
+	Backup            BackupSchedule
 	// Database0 is the namespace that clients of Redis use as database 0. Empty: DefaultNamespace.
 	Database0 string
 	// SentinelNames is for MasterNames.

@@ -48,6 +48,9 @@ const (
 	KeyMaxScriptTime   = "redis.max_script_time"
 )
 
+// KeyRequireEncryption is the name of Settings.RequireEncryption.
+const KeyRequireEncryption = "require_encryption"
+
 // Effects of changes.
 const (
 	effectAtOnce  = "at once"
@@ -105,6 +108,7 @@ var settingKeys = []Setting{
 	{KeyMaxScriptTime, "2s", span(10*time.Millisecond, "at least 10ms"), func(s *Settings) any { return &s.MaxScriptTime }, "how long a Lua script may run without calling a command", effectAtOnce},
 	{"slow_request", "100ms", span(time.Millisecond, "at least 1ms"), func(s *Settings) any { return &s.SlowRequest }, "requests that take longer than this are recorded for kvctl slow", effectAtOnce},
 	{"access", "off", choice("off, warn or on", AccessOff, AccessWarn, AccessOn), func(s *Settings) any { return &s.Access }, "whether users need permissions: off, on, or warn, which only logs what would be refused", effectAtOnce},
+	{KeyRequireEncryption, "off", choice("off or on", Off, On), func(s *Settings) any { return &s.RequireEncryption }, "on: refuse nodes and orchestrators that do not encrypt their data directories", effectAtOnce},
 	{"max_time_ahead", "24h", span(time.Second, "at least 1s"), func(s *Settings) any { return &s.MaxTimeAhead }, "how far the cluster's time may stay ahead of clocks that were set back", effectLeader},
 }
 

@@ -30,6 +30,10 @@ const (
 	VersionExpiries = VersionConversions
 	// VersionLocalReads: orchestrators and nodes know Namespace.LocalReads.
 	VersionLocalReads = VersionConversions
+	// VersionRoundEntries: logs may have one entry for a round of a partition, and the store a stub for its head.
+	VersionRoundEntries = VersionConversions
+	// VersionEncryption: orchestrators know the setting require_encryption.
+	VersionEncryption = VersionConversions
 	// MaxVersion is the highest one that this software supports.
 	MaxVersion = VersionConversions
 )

@@ -70,6 +70,7 @@ func startClusterWith(t testing.TB, nodes int, memoryBytes uint64, change ...fun
 		cfg.DataDir, cfg.Orchestrators = filepath.Join(t.TempDir(), cfg.Name), []string{a[0]}
 		cfg.Listen, cfg.AdminListen, cfg.GossipListen, cfg.RedisListen, cfg.RedisClusterListen = at[0], at[1], at[2], at[3], at[4]
 		cfg.Logger, cfg.Fatal, cfg.DrainTimeout = logger, func(err error) { t.Error(err) }, 2*time.Second
+		cfg.Seams.NoneIsSlow = true
 		n, err := node.Start(ctx, cfg)
 		if err != nil {
 			t.Fatal(err)

@@ -22,7 +22,13 @@ import (
 )
 
 // rounds returns how many requests for rounds the nodes have had.
-func (c *cluster) rounds(t *testing.T) (sum float64) {
+func (c *cluster) rounds(t *testing.T) float64 {
+	t.Helper()
+	return c.sumOf(t, "kvasir_conditional_requests_total")
+}
+
+// sumOf adds up a metric over all nodes and labels.
+func (c *cluster) sumOf(t *testing.T, metric string) (sum float64) {
 	t.Helper()
 	for _, address := range c.admins {
 		page, err := http.Get("http://" + address + "/metrics")
@@ -31,7 +37,7 @@ func (c *cluster) rounds(t *testing.T) (sum float64) {
 		}
 		text, _ := io.ReadAll(page.Body)
 		page.Body.Close()
-		for _, found := range regexp.MustCompile(`(?m)^kvasir_conditional_requests_total\S* (\S+)`).FindAllSubmatch(text, -1) {
+		for _, found := range regexp.MustCompile(`(?m)^`+metric+`\S* (\S+)`).FindAllSubmatch(text, -1) {
 			n, _ := strconv.ParseFloat(string(found[1]), 64)
 			sum += n
 		}

@@ -25,7 +25,8 @@ import (
 // A step ends between two transactions once it has stepRecords or stepBytes. It ends within one at twice as much.
 const stepBytes = 512 << 10
 
-var stepRecords = metamorphic.Limit("copier.stepRecords", 1000, 2)
+// A simulated step takes over 20 ms. With fewer than 8 records, the copier would be slower than the lowest rate of a throttle.
+var stepRecords = metamorphic.Limit("copier.stepRecords", 1000, 8)
 
 // step is some changes of the source that are applied together, with the last one of each key.
 type step struct {

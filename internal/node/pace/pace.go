@@ -27,6 +27,7 @@ const (
 	MeasureExpiryNearLimit
 	SweepPages
 	Census
+	Rewrite
 	jobCount
 )
 
@@ -57,6 +58,8 @@ var table = [jobCount]row{
 	CopyPage: {restFactor: 11, maxRest: 2 * time.Second},
 	// The changes that a copier applies between the pages of its scan. They are urgent when the copier falls behind.
 	CopyChanges: {restFactor: 3, maxRest: 200 * time.Millisecond},
+	// The compactions that replace the tables which are plain, or encrypted with an old key.
+	Rewrite: {restFactor: 4, maxRest: time.Minute},
 	// The search for large partitions.
 	MeasurePartitions: {restFactor: 49, polls: true},
 	// Measuring what has expired in a namespace with a size limit.

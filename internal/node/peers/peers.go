@@ -53,6 +53,8 @@ type Config struct {
 	Health func(incarnation uint64) *topologyv1.NodeHealth // what an orchestrator reports, or nil
 	// SlowChanged is called when Slow has changed for some node.
 	SlowChanged func()
+	// NoneIsSlow makes Slow false for each node. It is for tests whose nodes share a busy machine, and whose proposers must stay.
+	NoneIsSlow bool
 	// Intercept, unless it is nil, wraps the sending of calls to other nodes.
 	Intercept func(Send) Send
 	// Pacer is that of the node. Default: one that sees no clients.

@@ -34,7 +34,7 @@ func (r *selfReports) findSlow(nodes map[uint64]gossip.Meta) {
 // still alive: it gets writes, and is asked when others fail.
 func (p *Links) Slow(node uint64) bool {
 	r := p.reports.Load()
-	return r != nil && r.slow[node] && !mutant.On("slow-node-not-avoided")
+	return r != nil && r.slow[node] && !p.cfg.NoneIsSlow && !mutant.On("slow-node-not-avoided")
 }
 
 // SlowSyncs returns a bound on how long the syncs of a node take while they are slow, even if those of all nodes are. Otherwise it returns 0.

@@ -37,12 +37,16 @@ func (f *frame) addRows(w *storage.Write, ns *topology.Namespace, op *replicav1.
 	if ns.Conditional && op.GetSource() == replicav1.Source_SOURCE_REPAIR && slots[slot].Write[1] == 0 {
 		return nil
 	}
-	if !ns.Partition.IsHead(w.Key) {
+	w.IfNew = op.GetSource() != replicav1.Source_SOURCE_FIRST_HAND
+	switch {
+	case !ns.Partition.IsHead(w.Key):
 		w.Rows = []changelog.Row{changelog.NewRow(w.Vnode, w.Key, w.Decoded, op.GetNote())}
-	} else if !mutant.On("head-not-logged") {
+	case mutant.On("head-not-logged"):
+	case w.Decoded.IsOpenHead() && !w.IfNew && !ns.Feed.KeysOnly && f.cfg.Store.Logs.Of(ns.ID).KeepsRounds():
+		w.Rows, w.IsRound = []changelog.Row{changelog.NewRow(w.Vnode, w.Key, w.Decoded, nil)}, true
+	default: // its rows may be late, or lack their values
 		w.Rows, err = partition.LogRows(w.Vnode, w.Decoded)
 	}
-	w.IfNew = op.GetSource() != replicav1.Source_SOURCE_FIRST_HAND
 	for i := 0; i < len(w.Rows) && err == nil; i++ {
 		row := &w.Rows[i]
 		row.Need, row.Restored = uint8(quorum.Majority.Need(ns.N)), op.GetRestored()
@@ -79,7 +83,7 @@ func (f *frame) placeRow(w *storage.Write, row *changelog.Row) error {
 	case row.Time > closed && isRecent:
 		return nil
 	case mutant.On("feed-late"):
-		w.Rows = nil
+		w.Rows, w.IsRound = nil, false
 		return nil
 	}
 	now, err := f.cfg.Clock.Tick()
@@ -93,6 +97,11 @@ func (r *Replica) RefusedClosed() uint64 { return r.refusedClosed.Load() }
 // Log returns the log of a namespace that has a feed. It begins once writes without a row can no longer come, even after a crash.
 func (r *Replica) Log(ns *topology.Namespace) (*storage.Log, error) {
 	log := r.cfg.Store.Logs.Open(ns.ID)
+	if ns.HasHeads() && r.cfg.Fence.Topology().Version >= topology.VersionRoundEntries {
+		if err := log.KeepRounds(); err != nil {
+			return nil, err
+		}
+	}
 	switch {
 	case log.Since() == ns.Feed.Since:
 		return log, nil

@@ -45,7 +45,7 @@ var errNotCached = errors.New("the row is not cached")
 // readCachedPartition is readPartition, with the promise of a ballot, for what does not have to wait. Otherwise it returns neither a reply
 // nor an error.
 func (f *frame) readCachedPartition(op *replicav1.Read, ballot record.Version) (_ *replicav1.Reply, err error) {
-	r, ok := f.newRowRead(op), len(op.GetRows().GetEnd()) == 0 && !seeks(op.GetRows()) && !op.GetRows().GetCensus()
+	r, ok := f.newRowRead(op), len(op.GetRows().GetEnd()) == 0 && !seeks(op) && !op.GetRows().GetCensus()
 	if ok && op.GetTrimHead() {
 		r.promise, ok = f.cfg.Store.GC.KeptPromise(r.place, false)
 	}
@@ -205,10 +205,13 @@ func decodeHead(encoded []byte) (head record.Record, rows partition.Rows, err er
 	return head, rows, err
 }
 
-// minSeekKeys is from how many keys on their headers are read with one iterator. Large programs ask for so many.
+// minSeekKeys is from how many keys on their rows are read with one iterator, if a round or a large program asks for them. Other reads
+// gain more by the cache of records.
 var minSeekKeys = metamorphic.Limit("replica.minSeekKeys", 256, 3)
 
-func seeks(q *replicav1.RowQuery) bool { return q.GetKeysOnly() && len(q.GetKeys()) >= minSeekKeys }
+func seeks(op *replicav1.Read) bool {
+	return len(op.GetRows().GetKeys()) >= minSeekKeys && (op.GetRows().GetKeysOnly() || op.GetBallotTime() != 0)
+}
 
 func (r *rowRead) readRows(get func(key []byte) ([]byte, error)) error {
 	q := r.query
@@ -220,7 +223,7 @@ func (r *rowRead) readRows(get func(key []byte) ([]byte, error)) error {
 	if len(q.End) > 0 {
 		err := r.cfg.Store.ScanRange(storage.Range{Place: r.place, Start: q.Start, End: q.End, Reverse: q.Reverse, Unsynced: true}, visit)
 		return cmp.Or(err, r.err)
-	} else if seeks(r.op.GetRows()) {
+	} else if seeks(r.op) {
 		err := r.cfg.Store.Seek(r.place, q.Keys, visit)
 		return cmp.Or(err, r.err)
 	}

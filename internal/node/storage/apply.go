@@ -40,6 +40,9 @@ type Write struct {
 	// With IfNew they are stored only if the record wins.
 	Rows  []changelog.Row
 	IfNew bool
+	// IsRound is set for an open head whose only row is that of the head itself, at its ballot. Readers of the log get partition.LogRows
+	// in its place. The log must keep rounds, and IfNew must not be set.
+	IsRound bool
 	// NoBallot is set for a row of a partition. The rounds of its head have decided it, so no promise applies.
 	NoBallot bool
 	// Reclaims lets a disk that is nearly full admit the record like a tombstone.
@@ -49,6 +52,16 @@ type Write struct {
 	// If looked is set, stored is the version that the key had before, or zero for one that is known to be lower.
 	looked bool
 	stored record.Version
+	// entry and stub are those of rounds.go, or nil.
+	entry, stub []byte
+}
+
+// storedBytes returns the value that Pebble gets.
+func (w *Write) storedBytes() []byte {
+	if w.stub != nil {
+		return w.stub
+	}
+	return w.Record
 }
 
 // Place returns where the record belongs.
@@ -63,6 +76,8 @@ type Commit struct {
 	repeated map[string]*record.Version
 	// counted has the records of the batch that LiveSizes or Censuses have counted.
 	counted map[string]outline
+	// seeker is nil unless apply reads the records that many rows replace.
+	seeker *pebble.Iterator
 	// applied is set when the batch has something to sync.
 	applied bool
 	// refused are the writes that were not stored because of a greater ballot.
@@ -116,6 +131,9 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 				return nil, err
 			}
 		}
+		if w.IsRound {
+			s.Logs.Open(w.Namespace).encodeRound(w)
+		}
 		hasRows = hasRows || w.NoBallot
 		newest = max(newest, w.Decoded.Version.Time)
 		buf = appendRecordKey(buf[len(buf):], w.Namespace, w.Vnode, w.Key)
@@ -158,7 +176,11 @@ func (s *Store) Apply(writes []Write, hints []Hint) (*Commit, error) {
 func commitBytes(writes []Write, hints []Hint) (records, others int) {
 	for i := range writes {
 		w := &writes[i]
-		records += memTableOverhead + len(w.Key) + len(w.Record)
+		records += memTableOverhead + len(w.Key) + len(w.storedBytes())
+		if w.IsRound {
+			others += memTableOverhead + rowKeyLen + len(w.Key) + len(w.entry)
+			continue
+		}
 		for j := range w.Rows {
 			row := &w.Rows[j]
 			others += memTableOverhead + rowKeyLen + len(row.Key) + len(row.Note) + len(row.Record.Payload)
@@ -174,6 +196,7 @@ func commitBytes(writes []Write, hints []Hint) (records, others int) {
 func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 	s.latches.lock(set)
 	defer s.latches.unlock(set)
+	defer c.closeSeeker()
 	// They are counted once they are visible, and before Apply ends. So a promise, which waits for the applies
 	// before it, counts all of them.
 	var late []*gcEntry
@@ -286,7 +309,7 @@ func (s *Store) forget(keys []storeKey) {
 // higher, and else as a Merge.
 // REQUIRES: the latch of key is held.
 func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
-	st, key, rec, encoded := s.latches.at(k), k.bytes, w.Decoded, w.Record
+	st, key, rec, encoded := s.latches.at(k), k.bytes, w.Decoded, w.storedBytes()
 	latest := st.raise(k, rec.Version.Time)
 	if !s.latches.cacheable(key) {
 		st.drop(key)
@@ -339,7 +362,7 @@ func (s *Store) addRecord(c *Commit, k storeKey, w *Write) error {
 	}
 	switch e.version.Compare(rec.Version) {
 	case -1:
-		st.cacheWrite(key, rec, encoded)
+		st.cacheWrite(key, rec, w.Record)
 		st.mu.records.setHeader(k, rec)
 		return c.batch.Set(key, encoded, nil)
 	case 0:

@@ -98,13 +98,6 @@ func (r *BitRot) suspect(table, what string) {
 	chans.Signal(r.attention)
 }
 
-// suspected reports whether damage was met in a table that has not been inspected yet.
-func (r *BitRot) suspected(table string) bool {
-	r.suspects.Lock()
-	defer r.suspects.Unlock()
-	return r.suspects.tables[table] != ""
-}
-
 // Repair inspects the tables in which damage was met, and cuts out what is in quarantine. After an error
 // it is to be called again.
 func (r *BitRot) Repair(ctx context.Context, check Check) error {

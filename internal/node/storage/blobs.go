@@ -45,6 +45,9 @@ func (e *engine) separatedBytes() int { return min(cmp.Or(e.cfg.MinBlobBytes, hu
 
 func (s *Store) separationPolicy() pebble.ValueSeparationPolicy {
 	p := pebble.ValueSeparationPolicy{Enabled: true, MinimumSize: s.separatedBytes(), MaxBlobReferenceDepth: maxBlobDepth, TargetGarbageRatio: blobGarbage}
+	if s.rewritingStale.Load() {
+		p.MaxBlobReferenceDepth = 0 // compactions copy the values into new blob files
+	}
 	switch futile := s.futileRewriteAt.Load(); {
 	case futile != nil && time.Since(*futile) < futilePause:
 		p.TargetGarbageRatio = 1
@@ -74,7 +77,7 @@ func (s *Store) spanPolicy(start []byte) (_ pebble.SpanPolicy, end []byte, _ err
 func (t tableFS) openBlob(path string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := t.FS.Open(path, opts...)
 	if err == nil {
-		if _, err = newBlobReader(context.Background(), f); err == nil {
+		if err = t.store.checkBlobFooter(f); err == nil {
 			return &tableFile{&blobReadFile{File: t.withColdReads(f, path)}, &t.store.BitRot, path}, nil
 		}
 		f.Close() // it was only read
@@ -85,6 +88,15 @@ func (t tableFS) openBlob(path string, opts ...vfs.OpenOption) (vfs.File, error)
 	}
 	t.store.BitRot.reportDamage(filepath.Base(path), err.Error())
 	return nil, fmt.Errorf("%w: %s: %s", ErrCorrupt, path, err.Error()) // Pebble must not recognize the cause
+}
+
+func (e *engine) checkBlobFooter(f vfs.File) error {
+	content, err := e.keyring.Decrypt(f)
+	if err != nil {
+		return err
+	}
+	_, err = newBlobReader(context.Background(), content)
+	return err
 }
 
 // checkBlobsExist returns ErrCorrupt if a blob file was missing when the database was opened. Pebble checks that only for tables, and would

@@ -69,6 +69,9 @@ func TestGetsOfAStoreThatIsLargerThanMemory(t *testing.T) {
 			if n := s.Disk.DirectReads(); (n > 0) != c.direct {
 				t.Errorf("%d blocks were read directly, want some: %t", n, c.direct)
 			}
+			if read, err := s.BitRot.Scrub(t.Context(), freely, anyKey); read < uint64(len(content)) || err != nil || s.BitRot.Corruptions() > 0 {
+				t.Errorf("a scrub has read %d bytes, and found %d corruptions: %v", read, s.BitRot.Corruptions(), err)
+			}
 		})
 	}
 }

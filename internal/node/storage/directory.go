@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/kvasirdb/kvasir/internal/sys/cryptfs"
 	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
@@ -79,7 +80,7 @@ func writeFormat(disk vfs.FS, dir string, format int) error {
 
 // ownFile reports whether a file is one that opening a new store leaves.
 func ownFile(name string) bool {
-	if pebbledir.IsDatabaseFile(name) || strings.HasSuffix(name, ".log") || strings.HasSuffix(name, ".tmp") {
+	if pebbledir.IsDatabaseFile(name) || cryptfs.IsKeyFile(name) || strings.HasSuffix(name, ".log") || strings.HasSuffix(name, ".tmp") {
 		return true
 	}
 	for _, prefix := range []string{"CURRENT", "LOCK", markerName, ballastName, pebbledir.AsidePrefix} {

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/sys/cryptfs"
 	"github.com/kvasirdb/kvasir/internal/sys/latency"
 	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
@@ -27,10 +28,13 @@ import (
 // Invariant: once Config.Fatal was called, no commit succeeds.
 type engine struct {
 	cfg Config
-	// disk is cfg.FS as it was given; cfg.FS adds checksums, walFS and tableFS.
+	// disk is cfg.FS as it was given; cfg.FS adds checksums, walFS, tableFS and encryption.
 	disk vfs.FS
-	lock *pebble.Lock
-	db   *pebble.DB
+	// keyring is nil if the directory is not encrypted. rewritingStale is set while RewriteStale has a table compacted.
+	keyring        *cryptfs.Keyring
+	rewritingStale atomic.Bool
+	lock           *pebble.Lock
+	db             *pebble.DB
 	// options are those that db was opened with.
 	options *pebble.Options
 	blocks  *blockCache
@@ -180,8 +184,14 @@ func (e *engine) getHeader(key []byte, headerOnly bool) (_ []byte, complete bool
 	if err != nil {
 		return nil, false, e.valueError(err)
 	}
+	_, isStub := decodeStub(key, value)
+	if isStub && !headerOnly {
+		closer.Close() // the value is read again
+		whole, err := e.getWhole(key)
+		return whole, true, err
+	}
 	n := len(value)
-	if headerOnly && n >= leastOmitted {
+	if headerOnly && (n >= leastOmitted || isStub) {
 		if rec, err := record.Decode(value); err == nil { // else the caller finds out when it decodes the header
 			n -= len(rec.Payload)
 		}
@@ -206,7 +216,7 @@ func (e *engine) each(lower, upper []byte, visit func(key, value []byte) (more b
 	}
 	defer it.Close()
 	for valid := it.First(); valid; valid = it.Next() {
-		value, err := it.ValueAndErr()
+		value, err := valueAt(it)
 		if err != nil {
 			return e.valueError(err)
 		}

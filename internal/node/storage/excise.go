@@ -149,7 +149,7 @@ func (r *BitRot) checkSeeks(ctx context.Context, seeks func(*pebble.SSTableInfo)
 
 // seek reads a table, or this part of one, right below one key and from another one on, unless they are nil.
 func (r *BitRot) seek(ctx context.Context, info *pebble.SSTableInfo, below, from []byte) error {
-	f, err := r.disk.Open(filepath.Join(r.cfg.Dir, tableName(info)), vfs.RandomReadsOption)
+	f, err := r.openContent(filepath.Join(r.cfg.Dir, tableName(info)), vfs.RandomReadsOption)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // a compaction has replaced it
 	}

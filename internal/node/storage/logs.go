@@ -31,7 +31,9 @@ type Log struct {
 	state     atomic.Pointer[logState] // what it points to is never changed
 	// closed is up to when clients' writes are refused, durable up to when all that were accepted are on disk.
 	closed, durable hlc.Clock
-	recent          recentRows
+	// inlined is up to when heads are stored whole, because their entries may be removed.
+	inlined hlc.Clock
+	recent  recentRows
 	// addedAt is when a row was last added, in seconds since 1970.
 	addedAt atomic.Int64
 	Delays  changelog.Delays
@@ -51,10 +53,12 @@ type logState struct {
 	copied map[uint32]hlc.Timestamp
 	// traces is set once a watch has asked for expiries: see traces.go.
 	traces bool
+	// rounds is set once the log may have the entries of rounds: see rounds.go.
+	rounds bool
 }
 
-// tracesMark stands in the place of a vnode in the encoding of a state that has traces. Earlier releases can read that.
-const tracesMark = math.MaxUint32
+// tracesMark and roundsMark stand in the place of a vnode in the encoding of a state that has traces or rounds.
+const tracesMark, roundsMark = math.MaxUint32, math.MaxUint32 - 1
 
 // Of returns the log of a namespace, or nil if it has none.
 func (l *Logs) Of(namespace uint32) *Log {
@@ -170,9 +174,12 @@ func (l *Log) change(change func(*logState)) error {
 	return nil
 }
 
-// Drop removes the log with all its rows.
+// Drop removes the log with all its rows. It may do nothing while a vnode is being filled or wiped.
 // REQUIRES: no request uses it.
 func (l *Log) Drop() error {
+	if done, err := l.inlineHeads(hlc.Max); !done {
+		return err
+	}
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	b := l.store.db.NewBatch()
@@ -199,6 +206,9 @@ func (s *logState) encode() []byte {
 	if s.traces {
 		b = append(binary.AppendUvarint(b, tracesMark), 0)
 	}
+	if s.rounds {
+		b = append(binary.AppendUvarint(b, roundsMark), 0)
+	}
 	return b
 }
 
@@ -215,12 +225,14 @@ func decodeLogState(b []byte) (*logState, error) {
 	if err != nil || len(b) > 0 || len(numbers) < 4 || len(numbers)%2 != 0 {
 		return nil, errors.Join(err, fmt.Errorf("%w: state of a log", ErrCorrupt))
 	}
-	s := &logState{numbers[0], hlc.Timestamp(numbers[1]), hlc.Timestamp(numbers[2]), hlc.Timestamp(numbers[3]), map[uint32]hlc.Timestamp{}, false}
+	s := &logState{numbers[0], hlc.Timestamp(numbers[1]), hlc.Timestamp(numbers[2]), hlc.Timestamp(numbers[3]), map[uint32]hlc.Timestamp{}, false, false}
 	for i := 4; i < len(numbers); i += 2 {
 		s.copied[uint32(numbers[i])] = hlc.Timestamp(numbers[i+1])
 	}
 	_, s.traces = s.copied[tracesMark]
+	_, s.rounds = s.copied[roundsMark]
 	delete(s.copied, tracesMark)
+	delete(s.copied, roundsMark)
 	return s, nil
 }
 

@@ -33,7 +33,7 @@ func (m *vnodeMerger) visit(task *background.Task, f func(vnode uint32, key, rec
 				return cmp.Or(err, ErrCorrupt)
 			}
 		}
-		value, err := c.iter.ValueAndErr()
+		value, err := valueAt(c.iter)
 		if err != nil {
 			return err
 		}
@@ -185,7 +185,8 @@ func (m *vnodeMerger) add(namespace, vnode uint32, start, end []byte) error {
 	}
 	c.vnode, c.upper, c.from = vnode, upper, m.copyOf(it.Key())
 	c.key, m.cursors = c.from[placeKeyLen:], append(m.cursors, c)
-	if value := it.LazyValue(); value.Fetcher == nil && value.Len() <= copiedValueBytes && m.mayVisit(c.key) {
+	mayBeStub := bytes.HasPrefix(c.key, headPrefix)
+	if value := it.LazyValue(); value.Fetcher == nil && value.Len() <= copiedValueBytes && !mayBeStub && m.mayVisit(c.key) {
 		if c.value, c.from = m.copyOf(value.ValueOrHandle), nil; within(it.NextWithLimit(upper)) {
 			c.from = m.copyOf(it.Key())
 		}

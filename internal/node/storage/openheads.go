@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
@@ -32,6 +33,19 @@ func (x *openHeads) note(key []byte, ballot record.Version, open bool) {
 	default:
 		delete(x.ballots, string(key))
 	}
+}
+
+// upTo returns the keys of the heads whose ballots are not after a time.
+func (x *openHeads) upTo(t hlc.Timestamp) (keys [][]byte) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for key, ballot := range x.ballots {
+		if ballot.Time <= t {
+			keys = append(keys, []byte(key))
+		}
+	}
+	slices.SortFunc(keys, bytes.Compare)
+	return keys
 }
 
 // noteHead updates the index for a record that has become visible.

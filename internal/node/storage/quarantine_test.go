@@ -19,6 +19,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/kvasirdb/kvasir/internal/test/harness/encrypted"
 	"github.com/kvasirdb/kvasir/internal/test/harness/slow"
 )
 
@@ -169,7 +170,7 @@ func TestRotIsFoundCutOutAndFilledAgain(t *testing.T) {
 	if testing.Short() {
 		step = size/11 + 1
 	}
-	for at := size - 1; at >= 0; at -= step {
+	for at := size - 1; at >= encrypted.HeaderBytes(); at -= step {
 		when := fmt.Sprintf("byte %d of %d", at, size)
 		rng := rand.New(rand.NewPCG(1, uint64(at)))
 		disk := fs.CrashClone(vfs.CrashCloneCfg{})

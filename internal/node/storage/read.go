@@ -234,15 +234,15 @@ func (s *Store) walk(it *pebble.Iterator, reverse bool, visit func(key, rec []by
 	defer func() { s.scanned.Add(visited) }()
 	for valid := first(it); valid; valid = next(it) {
 		visited++
-		if value, err := it.ValueAndErr(); err != nil || !visit(it.Key()[placeKeyLen:], value) {
+		if value, err := valueAt(it); err != nil || !visit(it.Key()[placeKeyLen:], value) {
 			return s.valueError(err)
 		}
 	}
 	return s.valueError(it.Error())
 }
 
-// Seek visits the records of some keys, which are in order, until visit returns false. It is for many keys that lie close
-// together: it has one iterator, and leaves the cache of records alone. Records may be visited before they are on this disk.
+// Seek visits the records of some keys, which are in order, until visit returns false. It is for many keys:
+// it has one iterator, and leaves the cache of records alone. Records may be visited before they are on this disk.
 func (s *Store) Seek(p Place, keys [][]byte, visit func(key, rec []byte) bool) error {
 	if len(keys) == 0 {
 		return nil
@@ -255,20 +255,19 @@ func (s *Store) Seek(p Place, keys [][]byte, visit func(key, rec []byte) bool) e
 	defer it.Close()
 	visit = skipCleared(s.RangeTombstones(p), visit)
 	var sought []byte
-	for valid := it.First(); valid && len(keys) > 0; {
-		switch order := bytes.Compare(it.Key()[placeKeyLen:], keys[0]); {
-		case order < 0:
-			sought = appendRecordKey(sought[:0], p.Namespace, p.Vnode, keys[0])
-			valid = it.SeekGE(sought)
-			continue
-		case order == 0:
-			if value, err := it.ValueAndErr(); err != nil || !visit(keys[0], value) {
+	for _, key := range keys {
+		sought = appendRecordKey(sought[:0], p.Namespace, p.Vnode, key)
+		if !it.SeekPrefixGE(sought) { // the prefix of a key is the whole key, so this uses the filters
+			if err := it.Error(); err != nil {
 				return s.valueError(err)
 			}
+			continue
 		}
-		keys = keys[1:]
+		if value, err := valueAt(it); err != nil || !visit(key, value) {
+			return s.valueError(err)
+		}
 	}
-	return s.valueError(it.Error())
+	return nil
 }
 
 // Snapshot is the store as it was at one moment. It keeps on disk what was removed since, and

@@ -60,7 +60,7 @@ func (s *Store) replacedBy(c *Commit, key storeKey, w *Write) (_ outline, counts
 	if was, inBatch := c.counted[string(key.bytes)]; inBatch {
 		return was, true
 	}
-	was, err := s.cachedOrReplaced(p, key, s.Sizes.counts(w))
+	was, err := s.cachedOrReplaced(c, w, key, s.Sizes.counts(w))
 	if err != nil { // the write must not fail for this
 		s.forgetCounts(p)
 	}
@@ -70,7 +70,8 @@ func (s *Store) replacedBy(c *Commit, key storeKey, w *Write) (_ outline, counts
 // cachedOrReplaced is replaced, but asks the caches first. Most replicas have just read the row for its round. The bytes are right only
 // if they are asked for.
 // REQUIRES: the latch of key is held.
-func (s *Store) cachedOrReplaced(p Place, key storeKey, needsBytes bool) (outline, error) {
+func (s *Store) cachedOrReplaced(c *Commit, w *Write, key storeKey, needsBytes bool) (outline, error) {
+	p := w.Place()
 	if !s.latches.cacheable(key.bytes) {
 		return s.replaced(p, key.bytes)
 	}
@@ -84,7 +85,35 @@ func (s *Store) cachedOrReplaced(p Place, key storeKey, needsBytes bool) (outlin
 	if header := st.mu.records.headers.get(key); header != nil && !needsBytes {
 		return s.decodeOutline(p, userKey, header)
 	}
+	if w.Bulk && w.NoBallot {
+		return c.seekReplaced(p, key.bytes)
+	}
 	return s.replaced(p, key.bytes)
+}
+
+// seekReplaced is replaced for the rows of a large flush. These are in order, so one iterator finds each near the one before.
+// REQUIRES: the latches of all keys of the commit are held.
+func (c *Commit) seekReplaced(p Place, key []byte) (_ outline, err error) {
+	if c.seeker == nil {
+		if c.seeker, err = c.store.db.NewIter(nil); err != nil {
+			return outline{}, err
+		}
+	}
+	if !c.seeker.SeekPrefixGE(key) {
+		return outline{}, c.seeker.Error()
+	}
+	encoded, err := c.seeker.ValueAndErr()
+	if err != nil {
+		return outline{}, err
+	}
+	return c.store.decodeOutline(p, key[placeKeyLen:], encoded)
+}
+
+func (c *Commit) closeSeeker() {
+	if c.seeker != nil {
+		c.seeker.Close() // errors were seen when it was used
+		c.seeker = nil
+	}
 }
 
 // replaced reads the record under a key of the store.

@@ -37,13 +37,13 @@ func (l *Log) periodKey(period uint32) []byte {
 }
 
 // appendRowStart appends the least key of the rows of a vnode that have a time or a later one, in a period.
-func (l *Log) appendRowStart(dst []byte, period, vnode uint32, at hlc.Timestamp) []byte {
-	dst = binary.BigEndian.AppendUint32(appendPlaceKey(dst, kindRow, Place{l.namespace, period}), vnode)
+func appendRowStart(dst []byte, namespace, period, vnode uint32, at hlc.Timestamp) []byte {
+	dst = binary.BigEndian.AppendUint32(appendPlaceKey(dst, kindRow, Place{namespace, period}), vnode)
 	return binary.BigEndian.AppendUint64(dst, uint64(at))
 }
 
-func (l *Log) appendRowKey(dst []byte, r *changelog.Row) []byte {
-	return append(binary.BigEndian.AppendUint64(l.appendRowStart(dst, periodOf(r.Time), r.Vnode, r.Time), r.ID()), r.Key...)
+func appendRowKey(dst []byte, namespace uint32, r *changelog.Row) []byte {
+	return append(binary.BigEndian.AppendUint64(appendRowStart(dst, namespace, periodOf(r.Time), r.Vnode, r.Time), r.ID()), r.Key...)
 }
 
 // Row is a row with its content encoded: see changelog.Decode. It must not be changed.
@@ -69,6 +69,9 @@ func (s *Store) addRows(c *Commit, key storeKey, w *Write) error {
 	}
 	l := s.Logs.Open(w.Namespace)
 	l.noteAdded(c.begun)
+	if w.IsRound {
+		return l.addRound(c, w)
+	}
 	for i := range w.Rows {
 		if err := l.addRow(c, &w.Rows[i]); err != nil {
 			return err
@@ -88,7 +91,7 @@ func (l *Log) AddedAt() time.Time { return time.Unix(l.addedAt.Load(), 0) }
 
 func (l *Log) addRow(c *Commit, row *changelog.Row) error {
 	var scratch [256]byte
-	k := l.appendRowKey(scratch[:0], row)
+	k := appendRowKey(scratch[:0], l.namespace, row)
 	head := *row
 	head.Record.Payload = nil // it is the end of the content, and is copied only once
 	start, payload := head.AppendContent(k[len(k):]), row.Record.Payload
@@ -111,15 +114,16 @@ func (l *Log) Add(rows []*changelog.Row) error {
 		return ErrDiskFull
 	}
 	l.noteAdded(time.Now())
-	b := l.store.db.NewBatch()
+	b := l.store.db.NewIndexedBatch() // another log may have a row twice: as a copy, and in the entry of its round
 	defer b.Close()
 	for _, r := range rows {
-		key := l.appendRowKey(nil, r)
+		key := appendRowKey(nil, l.namespace, r)
 		r.Doubtful = r.Trace // a copy must not count as a second vote
-		if content, err := l.store.get(key); err == nil {
-			if own, err := changelog.Decode(r.Vnode, r.Time, r.Key, content); err == nil {
+		if content, closer, err := b.Get(key); err == nil {
+			if own, err := changelog.Decode(r.Vnode, r.Time, r.Key, bytes.Clone(content)); err == nil {
 				r.Merge(own)
 			}
+			closer.Close() // a row that cannot be read is replaced
 		}
 		if err := b.Set(key, r.AppendContent(nil), nil); err != nil {
 			return err
@@ -195,10 +199,13 @@ func (l *Log) Read(q RowQuery) (rows []Row, cut hlc.Timestamp, err error) {
 		}
 		i, wanted := slices.BinarySearch(q.Vnodes, r.Vnode)
 		if wanted && r.Time > q.After && r.Time <= page.Until {
-			if r.Key = key[rowKeyLen:]; q.selects(r.Key) && !l.collectedRow(it, &r) {
-				if err := page.add(it, r); err != nil {
+			r.Key = key[rowKeyLen:]
+			if (q.selects(r.Key) || bytes.HasPrefix(r.Key, headPrefix)) && !l.collectedRow(it, &r) {
+				visited, err := page.addStored(it, r)
+				if err != nil {
 					return nil, 0, err
 				}
+				steps += max(visited-1, 0)
 			}
 			valid = it.Next()
 			continue
@@ -209,7 +216,7 @@ func (l *Log) Read(q RowQuery) (rows []Row, cut hlc.Timestamp, err error) {
 		if i == len(q.Vnodes) {
 			period, i = period+1, 0
 		}
-		seek = l.appendRowStart(seek[:0], period, q.Vnodes[i], q.After+1)
+		seek = appendRowStart(seek[:0], l.namespace, period, q.Vnodes[i], q.After+1)
 		valid = it.SeekGE(seek)
 	}
 	page.shorten()
@@ -236,10 +243,27 @@ type rowPage struct {
 	kept int
 }
 
-func (p *rowPage) add(it *pebble.Iterator, r Row) (err error) {
-	if r.Content, err = it.ValueAndErr(); err != nil {
-		return readError(err)
+// addStored adds the selected ones of the rows at which an iterator stands, and returns how many rows are there.
+func (p *rowPage) addStored(it *pebble.Iterator, stored Row) (visited int, err error) {
+	if stored.Content, err = it.ValueAndErr(); err != nil {
+		return 0, readError(err)
 	}
+	if p.NoWrites && isEntry(stored.Content) { // a round has no traces
+		return 1, nil
+	}
+	rows, err := rowsOf(stored, func(key []byte) bool {
+		visited++
+		return p.selects(key)
+	})
+	for i := 0; i < len(rows) && err == nil; i++ {
+		if rows[i].Time <= p.Until {
+			err = p.add(rows[i])
+		}
+	}
+	return visited, err
+}
+
+func (p *rowPage) add(r Row) (err error) {
 	if trace := changelog.IsTrace(r.Content); (trace && !p.Traces) || (!trace && p.NoWrites) {
 		return nil
 	}
@@ -281,26 +305,34 @@ func (p *rowPage) shorten() {
 
 // Probe returns the rows of a key at a time, without values. They may not be on disk yet.
 func (l *Log) Probe(vnode uint32, at hlc.Timestamp, key []byte) (rows []Row, err error) {
-	q, lower := RowQuery{KeysOnly: true}, l.appendRowStart(nil, periodOf(at), vnode, at)
+	q, lower := RowQuery{KeysOnly: true}, appendRowStart(nil, l.namespace, periodOf(at), vnode, at)
 	err = l.store.each(lower, successor(lower), func(k, content []byte) (bool, error) {
-		if len(k) < rowKeyLen || !bytes.Equal(k[rowKeyLen:], key) || changelog.IsTrace(content) {
+		if len(k) < rowKeyLen || changelog.IsTrace(content) {
 			return true, nil
 		}
-		r, err := q.shaped(Row{vnode, at, key, content})
+		stored, err := rowsOf(Row{vnode, at, k[rowKeyLen:], content}, func(found []byte) bool { return bytes.Equal(found, key) })
+		if len(stored) == 0 {
+			return true, err
+		}
+		r, err := q.shaped(Row{vnode, at, key, stored[0].Content})
 		rows = append(rows, r)
 		return true, err
 	})
 	return rows, err
 }
 
-// Trim removes the rows up to about a time, and never a later one.
+// Trim removes the rows up to about a time, and never a later one. It may do nothing while a vnode is being filled or wiped.
 func (l *Log) Trim(upTo hlc.Timestamp) error {
 	period := periodOf(upTo)
 	if oldest := l.Oldest(); oldest == 0 || periodOf(oldest) >= period {
 		return nil
 	}
+	last := hlc.Timestamp(period)<<periodBits - 1
+	if done, err := l.inlineHeads(last); !done {
+		return err
+	}
 	// A reader looks where the log begins after it has read, so that must be updated first.
-	if err := l.change(func(s *logState) { s.trimmed = max(s.trimmed, hlc.Timestamp(period)<<periodBits-1) }); err != nil {
+	if err := l.change(func(s *logState) { s.trimmed = max(s.trimmed, last) }); err != nil {
 		return err
 	}
 	lower, upper := l.periodKey(0), l.periodKey(period)

@@ -87,7 +87,7 @@ func (r *BitRot) scrubTable(ctx context.Context, t *table, throttle func(context
 // readTable notes in t what is damaged, and returns how many bytes it has read.
 func (r *BitRot) readTable(ctx context.Context, t *table, throttle func(context.Context, int) error) (uint64, error) {
 	path := filepath.Join(r.cfg.Dir, tableName(t.info))
-	f, err := r.disk.Open(path, vfs.SequentialReadsOption)
+	f, err := r.openContent(path, vfs.SequentialReadsOption)
 	if errors.Is(err, fs.ErrNotExist) {
 		if r.live(t.info) { // otherwise a compaction has replaced it
 			t.damage = err

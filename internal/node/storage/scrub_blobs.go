@@ -72,7 +72,7 @@ type damagedBlob struct {
 // checkBlob reads a blob file. If it is damaged, checkBlob calls inspect for each table that points into it.
 func (r *BitRot) checkBlob(ctx context.Context, file blobFile, throttle func(context.Context, int) error, inspect func(*table) error) (bytes uint64, _ error) {
 	b := &damagedBlob{blobFile: file}
-	switch f, err := r.disk.Open(filepath.Join(r.cfg.Dir, file.name), vfs.SequentialReadsOption); {
+	switch f, err := r.openContent(filepath.Join(r.cfg.Dir, file.name), vfs.SequentialReadsOption); {
 	case errors.Is(err, fs.ErrNotExist):
 		if files, err := r.blobFiles(); !slices.Contains(files, file) {
 			return 0, err // a compaction has replaced it

@@ -20,6 +20,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/test/harness/encrypted"
 )
 
 type testingT interface {
@@ -30,7 +31,7 @@ type testingT interface {
 
 func testConfig(t testingT, fs vfs.FS) Config {
 	return Config{
-		FS: fs, Dir: "data", CacheBytes: 1 << 20, RecordCacheBytes: 1 << 20, MemTableBytes: 256 << 10,
+		FS: encrypted.Disk(fs), MasterKeys: encrypted.Keys, Dir: "data", CacheBytes: 1 << 20, RecordCacheBytes: 1 << 20, MemTableBytes: 256 << 10,
 		Logger: slog.New(slog.DiscardHandler),
 		Fatal:  func(err error) { panic(err) },
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/sys/background"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/sys/pebbledir"
 )
 
@@ -47,6 +48,8 @@ type Config struct {
 	// FS is the file system; vfs.Default in production.
 	FS  vfs.FS
 	Dir string
+	// MasterKeys encrypt the directory. Without any, it is not encrypted.
+	MasterKeys masterkey.Keys
 	// MemoryBytes is how much memory the process may use, with its page cache. 0: not known.
 	MemoryBytes uint64
 	// ProbeDirectReads returns an error if direct reads must not even be tried. It is called at most once. May be nil.
@@ -136,7 +139,7 @@ type Store struct {
 }
 
 // Open opens a data directory, making it when it is missing or empty. Errors are
-// ErrInUse, ErrNotOurs, ErrNewerFormat, ErrCorrupt, or the file system's; each
+// ErrInUse, ErrNotOurs, ErrNewerFormat, ErrCorrupt, cryptfs.ErrKeyNeeded, or the file system's; each
 // names the path.
 func Open(cfg Config) (*Store, error) {
 	if err := pebbledir.MakeDir(cfg.FS, cfg.Dir); err != nil {
@@ -230,6 +233,9 @@ func (s *Store) load() error {
 	if err != nil {
 		return err
 	}
+	if err := s.openKeyring(); err != nil {
+		return err
+	}
 	if err := pebbledir.RevealMissing(s.disk, s.cfg.Dir); err != nil {
 		return s.openError(err)
 	}
@@ -255,6 +261,9 @@ func (s *Store) load() error {
 		return err
 	}
 	s.opened.Store(true)
+	if err := s.keyring.RemoveStaleManifest(s.cfg.FS); err != nil {
+		s.cfg.Logger.Warn("cannot remove the previous manifest, which is not encrypted with the current key", "dir", s.cfg.Dir, "err", err)
+	}
 	if err := s.checkBlobsExist(); err != nil {
 		return err
 	}

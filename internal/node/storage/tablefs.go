@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"errors"
 	"io"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -51,9 +50,8 @@ func (t tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	return f, nil
 }
 
-// Open waits before a table is read from start to end, or a damaged one is opened again. A compaction
-// that fails on the first block that it reads has created no table yet, and Pebble starts the next
-// attempt at once. It does the same when it collects the statistics of an ingested table.
+// Open must not back off. A request opens tables, too, or waits while a compaction opens one. That request may hold latches, and
+// BitRot needs all latches to cut the damage out.
 func (t tableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	if strings.HasSuffix(name, blobSuffix) {
 		return t.openBlob(name, opts...)
@@ -61,16 +59,12 @@ func (t tableFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	if !strings.HasSuffix(name, ".sst") {
 		return t.FS.Open(name, opts...)
 	}
-	sequential := slices.Contains(opts, vfs.SequentialReadsOption)
-	if sequential || t.store.BitRot.suspected(filepath.Base(name)) {
-		t.store.backoff()
-	}
 	f, err := t.FS.Open(name, opts...)
 	switch {
 	case err != nil:
 		t.store.BitRot.noteReadError(name, err)
 		return nil, err
-	case sequential:
+	case slices.Contains(opts, vfs.SequentialReadsOption):
 		f = t.store.inputBuffers.attach(f)
 	default:
 		f = t.withColdReads(f, name)

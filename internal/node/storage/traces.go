@@ -38,7 +38,7 @@ func (l *Log) addTrace(b *pebble.Batch, trace *changelog.Row) error {
 	if trace.Time <= l.state.Load().trimmed {
 		return nil
 	}
-	return b.Set(l.appendRowKey(nil, trace), trace.AppendContent(nil), nil)
+	return b.Set(appendRowKey(nil, l.namespace, trace), trace.AppendContent(nil), nil)
 }
 
 // traceReplaced adds a trace to a commit if a write replaces a value that has expired before it.
@@ -48,7 +48,7 @@ func (s *Store) traceReplaced(c *Commit, key storeKey, w *Write) error {
 	if !l.KeepsTraces() || (w.Decoded.Ledger != nil && w.Decoded.ExpiresAt == 0 && partition.IsReserved(w.Key)) || mutant.On("expiry-overwritten-without-trace") {
 		return nil
 	}
-	was, err := s.cachedOrReplaced(w.Place(), key, false)
+	was, err := s.cachedOrReplaced(c, w, key, false)
 	if err != nil { // the write must not fail for this, and other replicas have the value, too
 		return nil
 	}

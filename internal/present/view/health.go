@@ -63,6 +63,8 @@ type HealthDoc struct {
 	Standbys []string `json:"standbys,omitempty"`
 	// CapacityWarnings say what cannot move, or could not after a failure, for lack of nodes or disk space. They do not change the status.
 	CapacityWarnings []string `json:"capacity_warnings,omitempty"`
+	// EncryptionWarnings are about keys that are missing. They do not change the status.
+	EncryptionWarnings []string `json:"encryption_warnings,omitempty"`
 	// BackupProblems say what is wrong with the regular backups. They do not change the status.
 	BackupProblems []string             `json:"backup_problems"`
 	Namespaces     []NamespaceHealthDoc `json:"namespaces"`
@@ -107,6 +109,7 @@ func (v *Cluster) Assess() HealthDoc {
 	}
 	d.remarks = slices.Concat(d.remarks, d.Provisioner, d.Standbys)
 	d.CapacityWarnings = v.capacityWarnings()
+	d.EncryptionWarnings = v.encryptionWarnings()
 	d.Namespaces = NamespaceHealth(v.Topology, availability)
 	v.assessReplicas(&d)
 	if d.lacksReplicas {
@@ -300,6 +303,7 @@ func (d *HealthDoc) Advice() []string {
 	if d.AccessUnchecked {
 		out = append(out, "the setting access is not on, so every client with a certificate may do everything: see \"An existing cluster\" in docs/operate/access.md")
 	}
+	out = append(out, d.EncryptionWarnings...)
 	out = append(out, topology.Convert(d.ExpiringProcesses, expiringProcessDoc.String)...)
 	return slices.Concat(out, topology.Convert(d.ExpiringLogins, expiringDoc.String), topology.Convert(d.LargePartitions, largePartitionDoc.String),
 		topology.Convert(d.BusyShards, busyShardDoc.String), d.BackupProblems, d.ControlProblems)

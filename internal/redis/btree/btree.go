@@ -182,6 +182,7 @@ func (t *Tree) DeleteRange(from, to int) {
 func (t *Tree) replace(path []step, entries []byte, added int) {
 	t.Len += added
 	g := growthOf(path)
+	c := g.capacity()
 	for i := len(path) - 1; ; i-- {
 		s := path[i]
 		if bytes.Equal(entries, s.node[s.from:s.to]) {
@@ -198,10 +199,10 @@ func (t *Tree) replace(path []step, entries []byte, added int) {
 		case len(n) == first:
 			t.Pages.Write(s.page, nil)
 			entries = nil
-		case len(n) < len(s.node) && n.underfull():
-			entries = t.merge(parent, s.page, n)
-		case n.overfull():
-			entries = t.store(nil, key, s.page, n, g)
+		case len(n) < len(s.node) && n.underfull(c):
+			entries = t.merge(parent, s.page, n, c)
+		case n.overfull(c):
+			entries = t.store(nil, key, s.page, n, g, c)
 		default:
 			t.Pages.Write(s.page, n)
 			entries = appendChild(nil, key, s.page, parent.node.weight(value)+added)
@@ -220,8 +221,8 @@ func growthOf(path []step) growth {
 }
 
 // store writes a node to a page, and to further ones if it is too large. It appends their entries for the parent.
-func (t *Tree) store(entries, key []byte, page uint64, n node, g growth) []byte {
-	if !n.overfull() {
+func (t *Tree) store(entries, key []byte, page uint64, n node, g growth, c capacity) []byte {
+	if !n.overfull(c) {
 		t.Pages.Write(page, n)
 		return appendChild(entries, key, page, n.count())
 	}
@@ -230,15 +231,15 @@ func (t *Tree) store(entries, key []byte, page uint64, n node, g growth) []byte 
 	if g == atFront { // the page keeps what it had
 		page, other = other, page
 	}
-	return t.store(t.store(entries, key, page, left, within), separator, other, right, within)
+	return t.store(t.store(entries, key, page, left, within, c), separator, other, right, within, c)
 }
 
 // merge stores a small node, together with a sibling if they fit into a page. The parent then selects both.
-func (t *Tree) merge(parent *step, page uint64, n node) (entries []byte) {
+func (t *Tree) merge(parent *step, page uint64, n node, c capacity) (entries []byte) {
 	key, _, _ := parent.node.entry(parent.from)
 	offsets := parent.node.offsets()
 	if len(offsets) == 1 {
-		return t.store(nil, key, page, n, within)
+		return t.store(nil, key, page, n, within, c)
 	}
 	from := min(parent.from, offsets[len(offsets)-2])
 	leftKey, _, middle := parent.node.entry(from)
@@ -249,16 +250,16 @@ func (t *Tree) merge(parent *step, page uint64, n node) (entries []byte) {
 	} else {
 		left = t.below(parent.node, from)
 	}
-	if both := join(left.node, separator, right.node); !both.overfull() {
+	if both := join(left.node, separator, right.node); !both.overfull(c) {
 		t.Pages.Write(right.page, nil)
 		parent.from, parent.to, key, page, n = from, to, leftKey, left.page, both
 	}
-	return t.store(nil, key, page, n, within)
+	return t.store(nil, key, page, n, within, c)
 }
 
 func (t *Tree) setRoot(n node, g growth) {
-	for n.overfull() {
-		n = t.store([]byte{n[0] + 1}, nil, t.Pages.Allocate(), n, g)
+	for n.overfull(fullPage) {
+		n = t.store([]byte{n[0] + 1}, nil, t.Pages.Allocate(), n, g, g.capacity())
 	}
 	for len(n) > first && !n.isLeaf() {
 		if _, _, next := n.entry(first); next < len(n) {

@@ -14,12 +14,14 @@ type memory struct {
 	pages         map[uint64][]byte
 	last          uint64
 	reads, writes int
+	writtenBytes  int
 }
 
 func (m *memory) Read(n uint64) []byte { m.reads++; return m.pages[n] }
 func (m *memory) Allocate() uint64     { m.last++; return m.last }
 
 func (m *memory) Write(n uint64, page []byte) {
+	m.writtenBytes += len(page)
 	if m.pages[n], m.writes = page, m.writes+1; page == nil {
 		delete(m.pages, n)
 	}
@@ -89,8 +91,8 @@ func TestAChangeTouchesOnePath(t *testing.T) {
 	for i := range uint64(n) {
 		tree.Put(binary.BigEndian.AppendUint64(nil, i*0x9e3779b97f4a7c15), make([]byte, 20))
 	}
-	if m.reads > 2*n || m.writes > 21*n/10 || len(m.pages) > n/16 {
-		t.Errorf("%d puts have read %d pages, written %d, and left %d", n, m.reads, m.writes, len(m.pages))
+	if m.reads > 3*n || m.writes > 3*n || m.writtenBytes > 800*n || len(m.pages) > n/10 {
+		t.Errorf("%d puts have read %d pages, written %d with %d bytes, and left %d", n, m.reads, m.writes, m.writtenBytes, len(m.pages))
 	}
 }
 

@@ -84,12 +84,12 @@ func (l *loader) add(level int, separator, entry []byte, count int) {
 	if level == len(l.open) {
 		l.open = append(l.open, openNode{})
 	}
-	if n := l.open[level]; n.entries > 0 && tooLarge(level == 0, len(n.node)+len(entry), n.entries+1) {
+	if n := l.open[level]; n.entries > 0 && fullPage.isExceeded(level == 0, len(n.node)+len(entry), n.entries+1) {
 		l.close(level)
 	}
 	n := &l.open[level]
 	if n.entries == 0 {
-		n.node, n.separator = append(make(node, 0, leafBytes), byte(level)), bytes.Clone(separator)
+		n.node, n.separator = append(make(node, 0, fullPage.leafBytes), byte(level)), bytes.Clone(separator)
 	}
 	n.node, n.entries, n.count = append(n.node, entry...), n.entries+1, n.count+count
 }

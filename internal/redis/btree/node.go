@@ -17,13 +17,19 @@ import (
 // one before. That of the first entry means nothing.
 type node []byte
 
-// Each change writes whole pages to all replicas, so pages are small. A leaf takes leafEntries entries if they fit into maxLeafBytes, and
-// more if they fit into leafBytes. So a large entry has a page to itself.
+// capacity says when a node is split. A leaf takes leafEntries entries if they fit into maxLeafBytes, and more if they fit into leafBytes.
+// So a large entry has a page to itself.
+type capacity struct{ leafEntries, leafBytes, innerBytes int }
+
+// Each change writes whole pages to all replicas, so pages are small. The changes of one round share the root, and the pages at the ends of a
+// tree. A change anywhere else mostly has a leaf and its parent to itself, so it keeps these at half the size.
+var (
+	fullPage = capacity{leafEntries: 32, leafBytes: 1 << 10, innerBytes: 512}
+	halfPage = capacity{leafEntries: 16, leafBytes: 512, innerBytes: 256}
+)
+
 const (
-	leafEntries  = 32
-	leafBytes    = 1 << 10
 	maxLeafBytes = 4 << 10
-	innerBytes   = 512
 	minFanout    = 4
 )
 
@@ -96,8 +102,8 @@ func (n node) appendOffsets(all []int) []int {
 }
 
 // overfull counts the entries only if the bytes are too many.
-func (n node) overfull() bool {
-	return tooLarge(n.isLeaf(), len(n), math.MaxInt) && tooLarge(n.isLeaf(), len(n), n.entries())
+func (n node) overfull(c capacity) bool {
+	return c.isExceeded(n.isLeaf(), len(n), math.MaxInt) && c.isExceeded(n.isLeaf(), len(n), n.entries())
 }
 
 func (n node) entries() (count int) {
@@ -107,19 +113,19 @@ func (n node) entries() (count int) {
 	return count
 }
 
-// tooLarge reports whether a node with so many bytes and entries has to be split.
-func tooLarge(leaf bool, bytes, entries int) bool {
+// isExceeded reports whether a node with so many bytes and entries has to be split.
+func (c capacity) isExceeded(leaf bool, bytes, entries int) bool {
 	switch {
 	case !leaf:
-		return bytes > innerBytes && entries >= minFanout
+		return bytes > c.innerBytes && entries >= minFanout
 	case bytes > maxLeafBytes:
 		return entries > 1
 	}
-	return bytes > leafBytes && entries > leafEntries
+	return bytes > c.leafBytes && entries > c.leafEntries
 }
 
-func (n node) underfull() bool {
-	return len(n) < innerBytes/4 || n.isLeaf() && len(n) < leafBytes/4
+func (n node) underfull(c capacity) bool {
+	return len(n) < c.innerBytes/4 || (n.isLeaf() && len(n) < c.leafBytes/4)
 }
 
 // growth says where a tree has grown. One that grows at an end, as queues do, leaves full pages behind.
@@ -130,6 +136,13 @@ const (
 	atFront
 	atBack
 )
+
+func (g growth) capacity() capacity {
+	if g == within {
+		return halfPage
+	}
+	return fullPage
+}
 
 // split divides a node.
 func (n node) split(g growth) (left node, separator []byte, right node) {

@@ -246,6 +246,7 @@ func Distinct(keys [][]byte) (out [][]byte) {
 		return keys
 	}
 	seen := make(map[string]bool, len(keys))
+	out = make([][]byte, 0, len(keys))
 	for _, key := range keys {
 		if !seen[string(key)] {
 			out, seen[string(key)] = append(out, key), true

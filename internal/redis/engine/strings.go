@@ -201,7 +201,8 @@ func traitsOfGetex(traits Traits, args [][]byte) Traits {
 // pairsToStore returns the operations of MSET. If it names a key twice, the last value wins.
 func (c *call) pairsToStore(keysAndValues [][]byte) (ops []Operation) {
 	c.requireArity(len(keysAndValues)%2 == 0)
-	places := map[string]int{}
+	places := make(map[string]int, len(keysAndValues)/2)
+	ops = make([]Operation, 0, len(keysAndValues)/2)
 	for pair := range slices.Chunk(keysAndValues, 2) {
 		if at, twice := places[string(pair[0])]; twice {
 			ops[at].Value = pair[1]

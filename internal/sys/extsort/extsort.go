@@ -95,7 +95,7 @@ func (s *Sorter) Add(key, value []byte) error {
 func (s *Sorter) FileBytes() (n int64) {
 	for _, l := range append(s.levels, level{file: s.large}) {
 		if l.file != nil {
-			n += l.file.size
+			n += l.file.file.Size()
 		}
 	}
 	return n

@@ -3,6 +3,8 @@ package extsort
 import (
 	"fmt"
 	"os"
+
+	"github.com/kvasirdb/kvasir/internal/sys/tempfile"
 )
 
 // TempDir returns a directory on a disk in which temporary files can take some bytes, and how many it has free. If there is none, it
@@ -25,16 +27,15 @@ func TempDir(chosen string, bytes int64) (dir string, free int64) {
 	return "", 0
 }
 
-// Codec compresses or encrypts the blocks of temporary files. The zero value leaves them as they are.
+// Codec compresses the blocks of temporary files. The zero value leaves them as they are.
 type Codec struct {
 	Seal, Open func([]byte) ([]byte, error)
 }
 
-// Spool is a temporary file of blocks.
+// Spool is an encrypted temporary file of blocks.
 type Spool struct {
 	codec Codec
-	file  *os.File
-	size  int64
+	file  *tempfile.File
 }
 
 // Block is where something is in a spool.
@@ -45,11 +46,10 @@ type Block struct {
 
 // NewSpool creates a spool in a directory, or in the usual one for "". Close must be called.
 func NewSpool(dir string, codec Codec) (*Spool, error) {
-	file, err := os.CreateTemp(dir, "kvasir-sorting-*")
+	file, err := tempfile.Create(dir, "kvasir-sorting-*")
 	if err != nil {
 		return nil, err
 	}
-	_ = os.Remove(file.Name()) // so that a crash leaves nothing, where open files can be removed
 	return &Spool{codec: codec, file: file}, nil
 }
 
@@ -58,11 +58,10 @@ func (s *Spool) Write(b []byte) (at Block, err error) {
 	if s.codec.Seal != nil {
 		b, err = s.codec.Seal(b)
 	}
+	at = Block{s.file.Size(), len(b)}
 	if err == nil {
-		_, err = s.file.WriteAt(b, s.size)
+		_, err = s.file.Write(b)
 	}
-	at = Block{s.size, len(b)}
-	s.size += int64(len(b))
 	return at, err
 }
 
@@ -86,6 +85,5 @@ func Unreadable(cause error) error { return fmt.Errorf("cannot read a temporary 
 func (s *Spool) Close() {
 	if s != nil {
 		_ = s.file.Close()
-		_ = os.Remove(s.file.Name())
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -44,12 +45,15 @@ func ReadLine(disk vfs.FS, path string) (line string, found bool, err error) {
 }
 
 // readSmallFile returns the first 256 bytes of a file.
-func readSmallFile(disk vfs.FS, path string) ([]byte, error) {
+func readSmallFile(disk vfs.FS, path string) ([]byte, error) { return ReadFile(disk, path, 256) }
+
+// ReadFile returns the content of a file, up to a limit.
+func ReadFile(disk vfs.FS, path string, maxBytes int64) ([]byte, error) {
 	f, err := disk.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	b, err := io.ReadAll(io.LimitReader(f, 256))
+	b, err := io.ReadAll(io.LimitReader(f, maxBytes))
 	if err = errors.Join(err, f.Close()); err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
@@ -58,13 +62,26 @@ func readSmallFile(disk vfs.FS, path string) ([]byte, error) {
 
 // WriteLine writes a file of one line, which is there whole or not at all.
 func WriteLine(disk vfs.FS, dir, name, line string) error {
+	return WriteFile(disk, dir, name, []byte(line+"\n"))
+}
+
+// WriteFile writes a file, which is there whole or not at all.
+func WriteFile(disk vfs.FS, dir, name string, content []byte) error {
+	return ReplaceFile(disk, dir, name, func(to io.Writer) error {
+		_, err := to.Write(slices.Clone(content)) // a file may modify what it is given
+		return err
+	})
+}
+
+// ReplaceFile gives a file the content that a function writes. After an error or a crash, the file has its former content or the new one.
+func ReplaceFile(disk vfs.FS, dir, name string, write func(io.Writer) error) error {
 	path := filepath.Join(dir, name)
 	f, err := disk.Create(path+".tmp", vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return fmt.Errorf("create %s: %w", path, err)
 	}
-	_, err = fmt.Fprintln(f, line)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+	if err := errors.Join(write(f), f.Sync(), f.Close()); err != nil {
+		_ = disk.Remove(path + ".tmp") // it only takes space
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	if err := disk.Rename(path+".tmp", path); err != nil {

@@ -543,11 +543,15 @@ func startCluster(t *testing.T, dir string, nodes int) *processes {
 }
 
 // startClusterOf is startCluster with the programs of a directory.
-func startClusterOf(t *testing.T, bin, dir string, nodes int) *processes {
+func startClusterOf(t *testing.T, bin, dir string, nodes int, changes ...func(*devcluster.Settings, *devcluster.Options)) *processes {
 	t.Helper()
 	ctx := context.Background()
 	settings := devcluster.Settings{Nodes: nodes, Orchestrators: 1, Zones: devcluster.DefaultZones(nodes), Port: loopback.Base(t, 10*(nodes+1)) + 10}
-	c, err := devcluster.Create(ctx, dir, settings, devcluster.Options{BinDir: bin})
+	options := devcluster.Options{BinDir: bin}
+	for _, change := range changes {
+		change(&settings, &options)
+	}
+	c, err := devcluster.Create(ctx, dir, settings, options)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,7 +7,7 @@ export KVASIR_BIN="$BIN"
 
 list() {
 	cat <<'END'
-make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first sixteen.
+make bench NAME=...   measures, and writes the tables to docs/internals/measured/. DIR=on-a-disk is for the first seventeen.
   peers        Kvasir against etcd, NATS, Olric, Redis and a minimal system
                SYSTEMS=a,b WORKLOADS=a,c ROUNDS=3 RECORDS= THREADS=64,16,256 VALUES=1024,100,16384 DURATION=10s JSON=file
   large        data that is larger than memory, beside PostgreSQL and etcd; needs root
@@ -18,6 +18,8 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
                MEMBERS=1000000 JOBS=10000000 ROUNDS=3
   rounds       linearizable requests beside Redis and etcd, on loopback and with 1 ms between replicas
                PARTS=redis,wait,etcd,before BEFORE=other-bin ROUNDS=3
+  valkey       five writes beside a Valkey that has them on two disks, on loopback and with 1 ms between replicas, and bulk work; root fetches it
+               PARTS=writes,distant,bulk BEFORE=other-bin ROUNDS=3 DURATION=2s
   localreads   linearizable and local reads beside Redis, on loopback and with 1 ms between replicas; ROUNDS=3
   transfers    sixteen payers and one merchant, with and without a check of the balance, beside etcd and PostgreSQL; needs root
                ROUNDS=5 DURATION=5s
@@ -47,6 +49,7 @@ make bench NAME=...   measures, and writes the tables to docs/internals/measured
   redis        the port for clients of Redis with redis-benchmark, beside a Redis with two replicas; DURATION=3s
   allkeys      DBSIZE, INFO, RANDOMKEY, SCAN and FLUSHDB beside Redis, also after deletions and the loss of a node; KEYS=10000000
   doors        gets and puts by gRPC, the protocol of Redis and HTTP; DURATION=2s
+  encryption   the CPU time of gets and puts with and without encryption at rest; DURATION=2s
   size         idle nodes, three nodes against nine, and many keys against few; DURATION=10s
   scale        what grows with nodes: plans, topologies, links, the control plane with hundreds of simulated nodes
   namespaces   what idle namespaces cost three nodes and an orchestrator; NAMESPACES=10000
@@ -87,6 +90,9 @@ large)
 partitions) peers "PARTS ROWS ROUNDS DURATION BEFORE" partitions -picture $pictures/partitions.png ;;
 collections) servers='' peers "MEMBERS JOBS ROUNDS" collections -picture $pictures/collections.png ;;
 rounds) internal/test/install.sh redis-server redis-tools && peers "PARTS BEFORE ROUNDS" rounds -picture $pictures/rounds.png ;;
+valkey)
+	[ -x "$BIN/servers/valkey/valkey-server" ] || internal/gateway/redis/testdata/servers.sh "$BIN/servers"
+	servers='' peers "PARTS BEFORE ROUNDS DURATION" valkey -picture $pictures/valkey.png -server "$BIN/servers/valkey/valkey-server" ;;
 localreads) internal/test/install.sh redis-server redis-tools && servers='' peers ROUNDS localreads ;;
 transfers)
 	ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || internal/test/install.sh postgresql
@@ -117,6 +123,7 @@ doors) KVASIR_DOORS=${DURATION:-2s} tests TestDoors ;;
 snapshots)
 	result="$result${RECORDS:+-$RECORDS}"
 	KVASIR_BEFORE=${BEFORE:?the directory with the programs to compare with} KVASIR_RECORDS=${RECORDS:-0} tests TestSnapshots ;;
+encryption) KVASIR_ENCRYPTION=${DURATION:-2s} tests TestEncryption ;;
 size) KVASIR_SIZE=${DURATION:-10s} tests TestSize ;;
 scale) KVASIR_SCALE=1 tests 'TestScale|TestControlPlane' ;;
 namespaces) KVASIR_NAMESPACES=${NAMESPACES:-10000} tests TestNamespaces ;;

@@ -92,6 +92,7 @@ var whoMay = []struct {
 		"RepairService/ListHints", "kvctl hints ls",
 		"RecoveryService/GetRecoveryState", "RecoveryService/Seal",
 		"ProcessService/GetProcess", "ProcessService/Restart",
+		"EncryptionService/GetEncryption", "EncryptionService/RotateKey", "EncryptionService/RewriteFiles",
 	}},
 	{"node", []string{
 		"ReplicaService/Link", "BackupService/Run", "BackupService/ReadBack", "BackupService/Archive", "PositionService/Compare", "ClusterLinkService/Certify",

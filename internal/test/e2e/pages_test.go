@@ -42,6 +42,7 @@ var pages = map[string]string{
 	"docs/use/collections.md":        "kvctl dev --nodes 1 --detach",
 	"docs/use/redis-functions.md":    "kvctl dev --nodes 1 --detach",
 	"docs/use/local-reads.md":        "kvctl dev --nodes 1 --detach",
+	"docs/operate/encryption.md":     "",
 	"docs/use/redis.md":              "",
 	"docs/use/redis-cluster.md":      "",
 	"docs/use/redis-sentinel.md":     "",

@@ -111,6 +111,9 @@ const (
 	// ExpiryMissesNothing: when a watch of expiries tells a watermark, it has told each value that has expired by then, and no other.
 	ExpiryMissesNothing Name = "ExpiryMissesNothing"
 
+	// NothingInClear: a process with a key writes no file of its store unencrypted, and uses no key stream twice.
+	NothingInClear Name = "NothingInClear"
+
 	// NoRegression: a replica never replaces a record by an older one, and never serves a corrupt one.
 	NoRegression Name = "NoRegression"
 )

@@ -55,7 +55,7 @@ var layers = map[string][][]string{
 		{"habits", "events", "database0"},
 		{"operation"},
 		{"playground", "reports", "links"},
-		{"records", "watch", "importexport", "bench", "ring", "nodes", "access", "settings", "backups", "recovery", "dev", "prepare"},
+		{"records", "watch", "importexport", "bench", "ring", "nodes", "access", "settings", "backups", "encryption", "recovery", "dev", "prepare"},
 	},
 }
 

@@ -26,7 +26,7 @@ type copyOf struct{ namespace, vnode uint32 }
 type disk map[copyOf]map[string][]byte
 
 func readDisk(fs vfs.FS, t *topology.Topology) (disk, error) {
-	s, err := storage.Open(storage.Config{FS: fs, Dir: "data", CacheBytes: 1 << 20, MemTableBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Fatal: func(error) {}})
+	s, err := storage.Open(storage.Config{FS: fs, Dir: "data", MasterKeys: keysOf(fs), CacheBytes: 1 << 20, MemTableBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Fatal: func(error) {}})
 	if err != nil {
 		return nil, err
 	}

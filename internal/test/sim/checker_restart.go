@@ -49,7 +49,7 @@ func (r *remains) whole() bool { return r.lostTail == "" && len(r.lacking) == 0 
 
 func readRemains(d *vfs.MemFS, t *topology.Topology) (*remains, error) {
 	fs := d.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})
-	s, err := storage.Open(storage.Config{FS: fs, Dir: "data", CacheBytes: 1 << 20, MemTableBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Fatal: func(error) {}})
+	s, err := storage.Open(storage.Config{FS: fs, Dir: "data", MasterKeys: keysOf(fs), CacheBytes: 1 << 20, MemTableBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Fatal: func(error) {}})
 	if err != nil {
 		return nil, err
 	}

@@ -33,6 +33,7 @@ const (
 	Shards      Feature = "shards"
 	Tables      Feature = "tables"
 	LocalReads  Feature = "local-reads"
+	Encryption  Feature = "encryption"
 )
 
 // entry is a feature in the draw.
@@ -71,6 +72,7 @@ func entries() []entry {
 		{feature: Shards, percent: 35},
 		{feature: Tables, percent: 35},
 		{feature: LocalReads, percent: 35},
+		{feature: Encryption, percent: 50, operate: (*run).rotateKeys, every: 30 * time.Second},
 	}
 }
 

@@ -235,6 +235,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"fill-begins-again", "a vnode is filled from its first namespace again whenever another one changes", "regions", "TestAMoveEndsWhileNamespacesChange"},
 	// In a run, later writes of the same keys hide the loss.
 	{"synced-bytes-unchecked", "damage at the end of a manifest or log is taken for an interrupted write", "storage", "TestAFlippedBitAtTheEndOfTheManifest"},
+	{"stub-outlives-its-entry", "a log is trimmed although a head still has its rows there", "storage", "TestAHeadOutlivesItsEntry"},
 	{"cached-header-kept", "a cached header outlives a write to its key", "storage", "TestCachedHeadersFollowTheStore"},
 	{"promises-forgotten", "a replica forgets its promises at a restart", "storage", "TestPromises"},
 	{"unfilled-votes", "a node that is being filled speaks for its slot", "caspaxos", "TestPoll"},

@@ -401,3 +401,19 @@ func TestMovesGoOnInANewGeneration(t *testing.T) {
 		l.end(t, 3, l.done.Load())
 	})
 }
+
+func TestARecoveryWithoutARequiredKeyStoresNothing(t *testing.T) {
+	world(t, sim.Config{Seed: 1, Nodes: 3, Orchestrators: 1}, func(t *testing.T, w *sim.World) {
+		loseOrchestrators(w, 1)
+		time.Sleep(10 * time.Second)
+		state := recoverState(t, operator(w, nil))
+		state.Topology.Settings.RequireEncryption = topology.On
+		w.Recover("orch1", state)
+		if err := w.TryStart("orch1"); err == nil || !strings.Contains(err.Error(), "orch1 has no key") {
+			t.Errorf("the start ends with %v", err)
+		}
+		if names, _ := w.Disk("orch1").List("/"); len(names) > 0 {
+			t.Errorf("the disk has %q", names)
+		}
+	})
+}

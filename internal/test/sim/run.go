@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/kvasirdb/kvasir/client"
+	"github.com/kvasirdb/kvasir/internal/control/orchestrator"
 	"github.com/kvasirdb/kvasir/internal/node"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 	adminv1 "github.com/kvasirdb/kvasir/proto/kvasir/admin/v1"
@@ -102,6 +103,8 @@ type run struct {
 	pairBusy atomic.Bool
 	// inEmergency is set during a promotion, and during a recovery, which would forget the moment that the promotion has to state.
 	inEmergency atomic.Bool
+	// rotations counts the changes of the first master key.
+	rotations atomic.Int64
 	// saved is the last backup of a tenant, until it is restored.
 	saved atomic.Pointer[savedPoint]
 	// fleet and loops are nil unless the control loops are at work.
@@ -138,8 +141,10 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 				n.MoveBytesPerSecond = 64 << 10
 			}
 			n.Seams.Intercept = f.messages.intercept
+			r.encrypt(&n.Seams.FS, &n.Seams.ReadKeys)
 		},
-		Redis: true, Vnodes: cfg.vnodes(), DiskBytes: runDiskBytes,
+		Orchestrator: func(o *orchestrator.Config) { r.encrypt(&o.Seams.FS, &o.Seams.ReadKeys) },
+		Redis:        true, Vnodes: cfg.vnodes(), DiskBytes: runDiskBytes,
 		Seed: cfg.Seed, Nodes: r.report.Nodes, Orchestrators: r.report.Orchestrators,
 		SyncDelay: f.syncDelay, Starting: r.starting, Logger: newErrorLog(r.history),
 	}

@@ -13,6 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
 
@@ -43,6 +44,8 @@ type nodeConfig struct {
 	AdminTLS  string          `yaml:"admin_tls,omitempty"`
 	GossipKey string          `yaml:"gossip_key,omitempty"`
 	Insecure  string          `yaml:"insecure,omitempty"`
+
+	Encryption masterkey.Source `yaml:"encryption,omitempty"`
 }
 
 type orchestratorConfig struct {
@@ -59,6 +62,8 @@ type orchestratorConfig struct {
 	TLS             secure.TLSFiles `yaml:"tls,omitempty"`
 	AdminTLS        string          `yaml:"admin_tls,omitempty"`
 	GossipKey       string          `yaml:"gossip_key,omitempty"`
+
+	Encryption masterkey.Source `yaml:"encryption,omitempty"`
 }
 
 type provisioner struct {
@@ -89,6 +94,8 @@ type bootstrap struct {
 	Redis            *redis            `yaml:"redis,omitempty"`
 	Access           string            `yaml:"access,omitempty"`
 	Regions          string            `yaml:"regions,omitempty"`
+
+	RequireEncryption string `yaml:"require_encryption,omitempty"`
 }
 
 type redis struct {
@@ -162,7 +169,7 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 			Peers:           peers,
 			Bootstrap:       bootstrap{FoundingNodes: st.Settings.Nodes, Vnodes: st.Settings.Vnodes, HealthChecks: devHealthChecks, ReplaceAfter: st.Settings.replaceAfter()},
 			ElectionTimeout: devElectionTimeout,
-			TLS:             s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
+			TLS:             s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey, Encryption: s.encryption,
 		}
 		c.Bootstrap.Regions = st.Settings.layout()
 		if name := st.Settings.Database0; name != "" {
@@ -170,6 +177,9 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 		}
 		if st.Settings.Secure {
 			c.Bootstrap.Access = "on"
+		}
+		if st.Settings.Encrypt {
+			c.Bootstrap.RequireEncryption = "on"
 		}
 		if st.Settings.Autonomy {
 			c.Bootstrap.AutoScalingGroup = st.Settings.autonomous()
@@ -185,7 +195,7 @@ func (st *state) configFor(dir, binDir string, m member, s security) any {
 		Name: m.Name, Zone: m.Zone, Region: st.Settings.regionOf(m), Role: role, DataDir: dataDir(dir, m.Name), Orchestrators: orchestrators,
 		Listen: m.clientAddr(), AdminListen: m.adminAddr(), GossipListen: m.gossipAddr(), RedisListen: m.gatewayAddr(redisPort), HTTPListen: m.gatewayAddr(httpPort),
 		SentinelPort: m.gatewayPort(sentinelPort), ReplicaPort: m.gatewayPort(replicaPort), ClusterListen: m.gatewayAddr(clusterPort),
-		CPULimit: st.Settings.allowance(runtime.NumCPU()), TLS: s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey,
+		CPULimit: st.Settings.allowance(runtime.NumCPU()), TLS: s.tls, AdminTLS: s.adminTLS, GossipKey: s.gossipKey, Encryption: s.encryption,
 	}
 	if s.insecure {
 		const at = "0.0.0.0"
@@ -206,6 +216,9 @@ func (st *state) writeConfig(dir, binDir string, m member, insecure bool) error 
 		return err
 	}
 	s.insecure = insecure
+	if s.encryption, err = st.encryptionOf(dir); err != nil {
+		return err
+	}
 	b, err := yaml.Marshal(st.configFor(dir, binDir, m, s))
 	if err != nil {
 		return fmt.Errorf("cannot encode the configuration of %s: %w", m.Name, err)

@@ -227,6 +227,9 @@ func (c *Cluster) Describe() (string, error) {
 	if s.Secure {
 		out += ", secure"
 	}
+	if s.Encrypt {
+		out += ", encrypted"
+	}
 	if nodes != s.Nodes {
 		out += fmt.Sprintf(" (created with %s)", count(s.Nodes, "node"))
 	}

@@ -54,6 +54,8 @@ type Settings struct {
 	CPULimit float64 `json:"cpu_limit,omitempty"`
 	// Secure is set if the processes have TLS certificates and the cluster checks who may do what.
 	Secure bool `json:"secure,omitempty"`
+	// Encrypt is set if the processes encrypt their data directories.
+	Encrypt bool `json:"encrypt,omitempty"`
 	// Database0 is the conditional namespace that Redis clients use as database 0. Default: that of kvorch.
 	Database0 string `json:"database_0,omitempty"`
 	// Playground is set if the cluster comes with the namespace topology.PlaygroundNamespace. The caller creates it.

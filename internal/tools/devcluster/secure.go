@@ -8,10 +8,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/sys/atomicfile"
+	"github.com/kvasirdb/kvasir/internal/sys/masterkey"
 	"github.com/kvasirdb/kvasir/internal/transport/authority"
 	"github.com/kvasirdb/kvasir/internal/transport/secure"
 )
@@ -38,6 +40,8 @@ type security struct {
 	gossipKey string
 	// insecure is Options.Insecure.
 	insecure bool
+	// encryption is for the data directory, and does not depend on TLS.
+	encryption masterkey.Source
 }
 
 // securityOf returns the files of a process. It creates what is missing, so that nodes can be added at any time, also by
@@ -63,6 +67,31 @@ func (st *state) securityOf(dir, name string) (s security, err error) {
 	}
 	s.adminTLS, s.gossipKey = "on", string(key)
 	return s, nil
+}
+
+// encryptionKeyFile has the keys of all processes of an encrypted cluster.
+const encryptionKeyFile = "encryption.key"
+
+// encryptionOf returns where the processes get their keys. It creates the first key while no process has a data directory.
+// REQUIRES: the caller has the lock.
+func (st *state) encryptionOf(dir string) (masterkey.Source, error) {
+	if !st.Settings.Encrypt {
+		return masterkey.Source{}, nil
+	}
+	source := masterkey.Source{KeyFile: filepath.Join(dir, encryptionKeyFile)}
+	hasData := slices.ContainsFunc(st.Processes, func(p process) bool { return exists(dataDir(dir, p.Name)) })
+	if hasData || exists(source.KeyFile) {
+		return source, nil
+	}
+	if err := atomicfile.Write(source.KeyFile, []byte(masterkey.New().Text()), 0o600); err != nil {
+		return source, fmt.Errorf("cannot create the key for the data directories: %w", err)
+	}
+	return source, nil
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // certificate returns the files of a process or a user, with a new certificate if there is none or if it expires soon.

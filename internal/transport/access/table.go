@@ -143,6 +143,10 @@ var needs = map[string]need{
 	adminv1.RecoveryService_GetRecoveryState_FullMethodName: {callers: withRight, right: topology.Operate},
 	adminv1.RecoveryService_Seal_FullMethodName:             {callers: withRight, right: topology.Operate, changes: true},
 
+	adminv1.EncryptionService_GetEncryption_FullMethodName: {callers: withRight, right: topology.Operate},
+	adminv1.EncryptionService_RotateKey_FullMethodName:     {callers: withRight, right: topology.Operate, changes: true},
+	adminv1.EncryptionService_RewriteFiles_FullMethodName:  {callers: withRight, right: topology.Operate, changes: true},
+
 	adminv1.ProcessService_GetProcess_FullMethodName: {callers: withRight, right: topology.Operate},
 	adminv1.ProcessService_Restart_FullMethodName:    {callers: withRight, right: topology.Operate, changes: true},
 

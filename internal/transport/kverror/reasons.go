@@ -70,6 +70,8 @@ const (
 	ReasonCannotRestart = "CANNOT_RESTART"
 	// ReasonKeyNotFound: the key does not exist, was deleted or has expired.
 	ReasonKeyNotFound = "KEY_NOT_FOUND"
+	// ReasonEncryption: a process has no key for its data directory, or cannot get or change it. Nothing was done there.
+	ReasonEncryption = "ENCRYPTION"
 	// ReasonOlderSoftware: a node of an older version does not support the request. Nothing was done.
 	ReasonOlderSoftware = "OLDER_SOFTWARE"
 	// ReasonUnknownOperation: the node does not know the operation. Released versions answer with this
@@ -169,6 +171,7 @@ var effects = map[string]effect{
 	ReasonCannotRestart:     maybeDone,
 	ReasonKeyNotFound:       maybeDone,
 	ReasonOlderSoftware:     nothingDone,
+	ReasonEncryption:        nothingDone,
 	ReasonUnknownOperation:  maybeDone,
 	ReasonConditionFailed:   decided,
 	ReasonNotConditional:    decided,

@@ -1,6 +1,7 @@
 {{- $zones := include "kvasir.zones" . | int }}
 {{- $stopWait := int .Values.stopWaitSeconds }}
 {{- $byInstance := .Values.selectByInstance }}
+{{- $encryptionSecret := get .Values "encryptionSecret" }}
 {{- $autonomy := .Values.autonomy.enabled }}
 {{- $keepClaims := .Values.autonomy.keepClaims }}
 {{- range $role := list "node" "orch" }}
@@ -169,6 +170,13 @@ spec:
             - {name: KVCTL_TLS_CA, value: /etc/kvasir/tls/ca.crt}
             {{- end }}
             {{- end }}
+            {{- if $encryptionSecret }}
+            # Not in the file, which older Pods without the Secret read, too.
+            - {name: {{ $prefix }}ENCRYPTION__KEY_FILE, value: /etc/kvasir/encryption/keys}
+            {{- if not $isNode }}
+            - {name: KVORCH_BOOTSTRAP__REQUIRE_ENCRYPTION, value: "on"}
+            {{- end }}
+            {{- end }}
             {{- if $tls.enabled }}
             - {name: {{ $prefix }}GOSSIP_KEY, valueFrom: {secretKeyRef: {name: {{ quote $tls.gossipSecret }}, key: key}}}
             {{- else }}
@@ -212,6 +220,9 @@ spec:
             {{- if and $isNode $.Values.nodes.backupClaim }}
             - {name: backups, mountPath: /mnt/backups}
             {{- end }}
+            {{- if $encryptionSecret }}
+            - {name: encryption, mountPath: /etc/kvasir/encryption, readOnly: true}
+            {{- end }}
             {{- if get $set "fileSecret" }}
             - {name: files, mountPath: /etc/kvasir/files, readOnly: true}
             {{- end }}
@@ -222,6 +233,9 @@ spec:
         {{- end }}
         {{- if and $isNode $.Values.nodes.backupClaim }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ quote $set.backupClaim }}}}
+        {{- end }}
+        {{- with $encryptionSecret }}
+        - {name: encryption, secret: {secretName: {{ quote . }}, defaultMode: 288}}
         {{- end }}
         {{- with get $set "fileSecret" }}
         - {name: files, secret: {secretName: {{ quote . }}, defaultMode: 288}}

@@ -53,7 +53,7 @@ func run(ctx context.Context, args []string) error {
 		feedCommand: measureFeeds, largeCommand: measureLarge, partitionsCommand: measurePartitions,
 		"collections": measureCollections, "backlog": measureBacklog, "queues": measureQueues, "regions": measureRegions,
 		"nodes": measureNodes, "loads": measureLoads, "rounds": measureRounds, "localreads": measureLocalReads, "neighbours": measureNeighbours, asynqCommand: runAsynq,
-		"slowdisk": measureSlowDisk, "shards": measureShards, "transfers": measureTransfers,
+		"slowdisk": measureSlowDisk, "shards": measureShards, "transfers": measureTransfers, "valkey": measureValkey,
 	}
 	if len(args) > 0 && commands[args[0]] != nil {
 		return commands[args[0]](ctx, args[1:])

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,6 +53,7 @@ var redisKind = kind{
 type redisPrimary struct {
 	place
 	fleet
+	program      string // of the servers, unless it is redisServer
 	distance     distance
 	port         int // of the primary, which those of the replicas follow
 	sentinelPort int
@@ -78,7 +80,7 @@ func (r *redisPrimary) start(ctx context.Context) error {
 		if i > 0 {
 			args = append(args, "--replicaof", "127.0.0.1", strconv.Itoa(primary))
 		}
-		if err := r.launch(r.dir, name, redisServer, args...); err != nil {
+		if err := r.launch(r.dir, name, cmp.Or(r.program, redisServer), args...); err != nil {
 			return err
 		}
 	}
@@ -109,10 +111,19 @@ func (r *redisPrimary) stop() error {
 }
 
 // syncEachWrite has all servers sync their logs before they reply.
-func (r *redisPrimary) syncEachWrite(ctx context.Context) (err error) {
+func (r *redisPrimary) syncEachWrite(ctx context.Context) error {
+	return r.configure(ctx, "appendfsync", "always")
+}
+
+// neverRewrite keeps the servers from rewriting their logs, which would stall some runs and not others.
+func (r *redisPrimary) neverRewrite(ctx context.Context) error {
+	return r.configure(ctx, "auto-aof-rewrite-percentage", "0")
+}
+
+func (r *redisPrimary) configure(ctx context.Context, setting, value string) (err error) {
 	for i := range replicas {
 		c := redis.NewClient(&redis.Options{Addr: address(r.port + i)})
-		err = errors.Join(err, c.ConfigSet(ctx, "appendfsync", "always").Err(), c.Close())
+		err = errors.Join(err, c.ConfigSet(ctx, setting, value).Err(), c.Close())
 	}
 	return err
 }

@@ -47,12 +47,11 @@ func measureRounds(ctx context.Context, args []string) error {
 			return errors.Join(err, b.leftover)
 		}
 	}
-	return errors.Join(b.leftover, b.draw())
+	return errors.Join(b.leftover, b.draw("Kvasir's throughput compared with Redis (appendfsync always) and etcd"))
 }
 
-func (b *roundBench) draw() error {
-	const title = "Kvasir's throughput compared with Redis (appendfsync always) and etcd\n" +
-		"Blue: no network delay. Orange: a round trip of 1 ms between the replicas of each store"
+func (b *roundBench) draw(subject string) error {
+	title := subject + "\nBlue: no network delay. Orange: a round trip of 1 ms between the replicas of each store"
 	const unit = "Kvasir's throughput divided by the other store's (above 1, Kvasir is faster)"
 	slices.Reverse(b.ratios) // the first one is drawn at the bottom
 	return drawBars(b.picture, title, unit, [2]string{"no delay:", "1 ms:"}, b.ratios, func(ratio float64) string { return fmt.Sprintf("%.2f", ratio) })

@@ -1816,8 +1816,10 @@ type RegisterNodeRequest struct {
 	// that do not report positions.
 	Found *Position `protobuf:"bytes,14,opt,name=found,proto3" json:"found,omitempty"`
 	// As in NodeStatus. A node that does not support the version of the cluster is not admitted.
-	Level         uint32 `protobuf:"varint,15,opt,name=level,proto3" json:"level,omitempty"`
-	Region        string `protobuf:"bytes,16,opt,name=region,proto3" json:"region,omitempty"`
+	Level  uint32 `protobuf:"varint,15,opt,name=level,proto3" json:"level,omitempty"`
+	Region string `protobuf:"bytes,16,opt,name=region,proto3" json:"region,omitempty"`
+	// The data directory is encrypted.
+	Encrypted     bool `protobuf:"varint,17,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1962,6 +1964,13 @@ func (x *RegisterNodeRequest) GetRegion() string {
 		return x.Region
 	}
 	return ""
+}
+
+func (x *RegisterNodeRequest) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
 }
 
 type RegisterNodeResponse struct {
@@ -5069,7 +5078,9 @@ type NodeStatus struct {
 	KeysPerSecond float64 `protobuf:"fixed64,64,opt,name=keys_per_second,json=keysPerSecond,proto3" json:"keys_per_second,omitempty"`
 	// The same for the busiest shards: at most 16. A conditional namespace with one partition counts as
 	// one shard.
-	BusyShards    []*VnodeLoad `protobuf:"bytes,65,rep,name=busy_shards,json=busyShards,proto3" json:"busy_shards,omitempty"`
+	BusyShards []*VnodeLoad `protobuf:"bytes,65,rep,name=busy_shards,json=busyShards,proto3" json:"busy_shards,omitempty"`
+	// Absent if the data directory is not encrypted.
+	Encryption    *EncryptionStatus `protobuf:"bytes,66,opt,name=encryption,proto3" json:"encryption,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5436,6 +5447,13 @@ func (x *NodeStatus) GetKeysPerSecond() float64 {
 func (x *NodeStatus) GetBusyShards() []*VnodeLoad {
 	if x != nil {
 		return x.BusyShards
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetEncryption() *EncryptionStatus {
+	if x != nil {
+		return x.Encryption
 	}
 	return nil
 }
@@ -6072,7 +6090,9 @@ type OrchestratorStatus struct {
 	SlowForMs   uint64 `protobuf:"varint,16,opt,name=slow_for_ms,json=slowForMs,proto3" json:"slow_for_ms,omitempty"`
 	RaftAddress string `protobuf:"bytes,17,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
 	// With an empty data directory it would found a cluster without asking another orchestrator.
-	FoundsAlone   bool `protobuf:"varint,18,opt,name=founds_alone,json=foundsAlone,proto3" json:"founds_alone,omitempty"`
+	FoundsAlone bool `protobuf:"varint,18,opt,name=founds_alone,json=foundsAlone,proto3" json:"founds_alone,omitempty"`
+	// Absent if the data directory is not encrypted.
+	Encryption    *EncryptionStatus `protobuf:"bytes,19,opt,name=encryption,proto3" json:"encryption,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6231,6 +6251,13 @@ func (x *OrchestratorStatus) GetFoundsAlone() bool {
 		return x.FoundsAlone
 	}
 	return false
+}
+
+func (x *OrchestratorStatus) GetEncryption() *EncryptionStatus {
+	if x != nil {
+		return x.Encryption
+	}
+	return nil
 }
 
 type GetOrchestratorStatusResponse struct {
@@ -8075,7 +8102,7 @@ var File_kvasir_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x1bkvasir/admin/v1/admin.proto\x12\x0fkvasir.admin.v1\x1a\x1dkvasir/admin/v1/cutover.proto\x1a\x1bkvasir/admin/v1/usage.proto\x1a\x1ckvasir/admin/v1/backup.proto\x1a\x1ekvasir/admin/v1/position.proto\x1a kvasir/topology/v1/control.proto\x1a!kvasir/topology/v1/topology.proto\"\x12\n" +
+	"\x1bkvasir/admin/v1/admin.proto\x12\x0fkvasir.admin.v1\x1a\x1dkvasir/admin/v1/cutover.proto\x1a kvasir/admin/v1/encryption.proto\x1a\x1bkvasir/admin/v1/usage.proto\x1a\x1ckvasir/admin/v1/backup.proto\x1a\x1ekvasir/admin/v1/position.proto\x1a kvasir/topology/v1/control.proto\x1a!kvasir/topology/v1/topology.proto\"\x12\n" +
 	"\x10GetLoginsRequest\"C\n" +
 	"\x11GetLoginsResponse\x12.\n" +
 	"\x05users\x18\x01 \x03(\v2\x18.kvasir.topology.v1.UserR\x05users\"T\n" +
@@ -8175,7 +8202,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12\x12\n" +
 	"\x04what\x18\x03 \x01(\tR\x04what\x12\x16\n" +
 	"\x06behind\x18\x04 \x03(\tR\x06behind\x12\x1a\n" +
-	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"\xa1\x04\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"\xbf\x04\n" +
 	"\x13RegisterNodeRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -8194,7 +8221,8 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x14supports_conditional\x18\r \x01(\bR\x13supportsConditional\x12/\n" +
 	"\x05found\x18\x0e \x01(\v2\x19.kvasir.admin.v1.PositionR\x05found\x12\x14\n" +
 	"\x05level\x18\x0f \x01(\rR\x05level\x12\x16\n" +
-	"\x06region\x18\x10 \x01(\tR\x06region\"r\n" +
+	"\x06region\x18\x10 \x01(\tR\x06region\x12\x1c\n" +
+	"\tencrypted\x18\x11 \x01(\bR\tencrypted\"r\n" +
 	"\x14RegisterNodeResponse\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x128\n" +
 	"\btopology\x18\x02 \x01(\v2\x1c.kvasir.topology.v1.TopologyR\btopology\"\xaa\n" +
@@ -8454,7 +8482,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\x06target\x18\x01 \x01(\x04R\x06target\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1b\n" +
-	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xb6\x11\n" +
+	"\toldest_ms\x18\x04 \x01(\x04R\boldestMs\"\xf9\x11\n" +
 	"\n" +
 	"NodeStatus\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -8508,7 +8536,10 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\tcpu_cores\x18? \x01(\x01R\bcpuCores\x12&\n" +
 	"\x0fkeys_per_second\x18@ \x01(\x01R\rkeysPerSecond\x12;\n" +
 	"\vbusy_shards\x18A \x03(\v2\x1a.kvasir.admin.v1.VnodeLoadR\n" +
-	"busyShards\"\xa8\x01\n" +
+	"busyShards\x12A\n" +
+	"\n" +
+	"encryption\x18B \x01(\v2!.kvasir.admin.v1.EncryptionStatusR\n" +
+	"encryption\"\xa8\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eSTATE_STARTING\x10\x01\x12\x11\n" +
@@ -8576,7 +8607,7 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"\bcapacity\x18\x03 \x01(\x04R\bcapacity\"L\n" +
 	"\x15GetNodeStatusResponse\x123\n" +
 	"\x06status\x18\x01 \x01(\v2\x1b.kvasir.admin.v1.NodeStatusR\x06status\"\x1e\n" +
-	"\x1cGetOrchestratorStatusRequest\"\xd8\x04\n" +
+	"\x1cGetOrchestratorStatusRequest\"\x9b\x05\n" +
 	"\x12OrchestratorStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -8598,7 +8629,10 @@ const file_kvasir_admin_v1_admin_proto_rawDesc = "" +
 	"slowSyncMs\x12\x1e\n" +
 	"\vslow_for_ms\x18\x10 \x01(\x04R\tslowForMs\x12!\n" +
 	"\fraft_address\x18\x11 \x01(\tR\vraftAddress\x12!\n" +
-	"\ffounds_alone\x18\x12 \x01(\bR\vfoundsAlone\"\\\n" +
+	"\ffounds_alone\x18\x12 \x01(\bR\vfoundsAlone\x12A\n" +
+	"\n" +
+	"encryption\x18\x13 \x01(\v2!.kvasir.admin.v1.EncryptionStatusR\n" +
+	"encryption\"\\\n" +
 	"\x1dGetOrchestratorStatusResponse\x12;\n" +
 	"\x06status\x18\x01 \x01(\v2#.kvasir.admin.v1.OrchestratorStatusR\x06status\"\x19\n" +
 	"\x17GetClusterStatusRequest\"\xe0\x01\n" +
@@ -8965,16 +8999,17 @@ var file_kvasir_admin_v1_admin_proto_goTypes = []any{
 	(*v1.Move)(nil),                       // 139: kvasir.topology.v1.Move
 	(v1.Phase)(0),                         // 140: kvasir.topology.v1.Phase
 	(*NamespaceUse)(nil),                  // 141: kvasir.admin.v1.NamespaceUse
-	(*v1.NodeHealth)(nil),                 // 142: kvasir.topology.v1.NodeHealth
-	(*v1.Condition)(nil),                  // 143: kvasir.topology.v1.Condition
-	(*v1.FoundHealth)(nil),                // 144: kvasir.topology.v1.FoundHealth
-	(*v1.Link)(nil),                       // 145: kvasir.topology.v1.Link
-	(*ConvertNamespaceRequest)(nil),       // 146: kvasir.admin.v1.ConvertNamespaceRequest
-	(*ChangeStandbyRequest)(nil),          // 147: kvasir.admin.v1.ChangeStandbyRequest
-	(*GetStandbyRequest)(nil),             // 148: kvasir.admin.v1.GetStandbyRequest
-	(*ConvertNamespaceResponse)(nil),      // 149: kvasir.admin.v1.ConvertNamespaceResponse
-	(*ChangeStandbyResponse)(nil),         // 150: kvasir.admin.v1.ChangeStandbyResponse
-	(*GetStandbyResponse)(nil),            // 151: kvasir.admin.v1.GetStandbyResponse
+	(*EncryptionStatus)(nil),              // 142: kvasir.admin.v1.EncryptionStatus
+	(*v1.NodeHealth)(nil),                 // 143: kvasir.topology.v1.NodeHealth
+	(*v1.Condition)(nil),                  // 144: kvasir.topology.v1.Condition
+	(*v1.FoundHealth)(nil),                // 145: kvasir.topology.v1.FoundHealth
+	(*v1.Link)(nil),                       // 146: kvasir.topology.v1.Link
+	(*ConvertNamespaceRequest)(nil),       // 147: kvasir.admin.v1.ConvertNamespaceRequest
+	(*ChangeStandbyRequest)(nil),          // 148: kvasir.admin.v1.ChangeStandbyRequest
+	(*GetStandbyRequest)(nil),             // 149: kvasir.admin.v1.GetStandbyRequest
+	(*ConvertNamespaceResponse)(nil),      // 150: kvasir.admin.v1.ConvertNamespaceResponse
+	(*ChangeStandbyResponse)(nil),         // 151: kvasir.admin.v1.ChangeStandbyResponse
+	(*GetStandbyResponse)(nil),            // 152: kvasir.admin.v1.GetStandbyResponse
 }
 var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	116, // 0: kvasir.admin.v1.GetLoginsResponse.users:type_name -> kvasir.topology.v1.User
@@ -9050,116 +9085,118 @@ var file_kvasir_admin_v1_admin_proto_depIdxs = []int32{
 	113, // 70: kvasir.admin.v1.NodeStatus.links:type_name -> kvasir.admin.v1.LinkStatus
 	141, // 71: kvasir.admin.v1.NodeStatus.troubled:type_name -> kvasir.admin.v1.NamespaceUse
 	72,  // 72: kvasir.admin.v1.NodeStatus.busy_shards:type_name -> kvasir.admin.v1.VnodeLoad
-	1,   // 73: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
-	77,  // 74: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
-	79,  // 75: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
-	87,  // 76: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	142, // 77: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
-	77,  // 78: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
-	91,  // 79: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
-	87,  // 80: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
-	126, // 81: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
-	90,  // 82: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
-	92,  // 83: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
-	143, // 84: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
-	144, // 85: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
-	135, // 86: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
-	96,  // 87: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
-	2,   // 88: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
-	105, // 89: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
-	108, // 90: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
-	145, // 91: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
-	115, // 92: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
-	113, // 93: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
-	29,  // 94: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
-	32,  // 95: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
-	34,  // 96: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
-	36,  // 97: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
-	146, // 98: kvasir.admin.v1.ControlService.ConvertNamespace:input_type -> kvasir.admin.v1.ConvertNamespaceRequest
-	147, // 99: kvasir.admin.v1.ControlService.ChangeStandby:input_type -> kvasir.admin.v1.ChangeStandbyRequest
-	148, // 100: kvasir.admin.v1.ControlService.GetStandby:input_type -> kvasir.admin.v1.GetStandbyRequest
-	109, // 101: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
-	38,  // 102: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
-	54,  // 103: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
-	89,  // 104: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
-	56,  // 105: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
-	58,  // 106: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
-	60,  // 107: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
-	62,  // 108: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
-	40,  // 109: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
-	42,  // 110: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
-	44,  // 111: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
-	50,  // 112: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
-	52,  // 113: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
-	5,   // 114: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
-	7,   // 115: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
-	9,   // 116: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
-	11,  // 117: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
-	13,  // 118: kvasir.admin.v1.ControlService.AddOrchestrator:input_type -> kvasir.admin.v1.AddOrchestratorRequest
-	15,  // 119: kvasir.admin.v1.ControlService.RemoveOrchestrator:input_type -> kvasir.admin.v1.RemoveOrchestratorRequest
-	17,  // 120: kvasir.admin.v1.ControlService.RegisterOrchestrator:input_type -> kvasir.admin.v1.RegisterOrchestratorRequest
-	22,  // 121: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
-	24,  // 122: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
-	3,   // 123: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
-	74,  // 124: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
-	86,  // 125: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
-	70,  // 126: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
-	66,  // 127: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
-	111, // 128: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
-	94,  // 129: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
-	97,  // 130: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
-	101, // 131: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
-	103, // 132: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
-	106, // 133: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
-	99,  // 134: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
-	19,  // 135: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
-	30,  // 136: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
-	33,  // 137: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
-	35,  // 138: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
-	37,  // 139: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
-	149, // 140: kvasir.admin.v1.ControlService.ConvertNamespace:output_type -> kvasir.admin.v1.ConvertNamespaceResponse
-	150, // 141: kvasir.admin.v1.ControlService.ChangeStandby:output_type -> kvasir.admin.v1.ChangeStandbyResponse
-	151, // 142: kvasir.admin.v1.ControlService.GetStandby:output_type -> kvasir.admin.v1.GetStandbyResponse
-	110, // 143: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
-	39,  // 144: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
-	55,  // 145: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
-	93,  // 146: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
-	57,  // 147: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
-	59,  // 148: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
-	61,  // 149: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
-	63,  // 150: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
-	41,  // 151: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
-	43,  // 152: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
-	45,  // 153: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
-	51,  // 154: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
-	53,  // 155: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
-	6,   // 156: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
-	8,   // 157: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
-	10,  // 158: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
-	12,  // 159: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
-	14,  // 160: kvasir.admin.v1.ControlService.AddOrchestrator:output_type -> kvasir.admin.v1.AddOrchestratorResponse
-	16,  // 161: kvasir.admin.v1.ControlService.RemoveOrchestrator:output_type -> kvasir.admin.v1.RemoveOrchestratorResponse
-	18,  // 162: kvasir.admin.v1.ControlService.RegisterOrchestrator:output_type -> kvasir.admin.v1.RegisterOrchestratorResponse
-	23,  // 163: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
-	28,  // 164: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
-	4,   // 165: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
-	85,  // 166: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
-	88,  // 167: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
-	71,  // 168: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
-	67,  // 169: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
-	112, // 170: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
-	95,  // 171: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
-	98,  // 172: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
-	102, // 173: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
-	104, // 174: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
-	107, // 175: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
-	100, // 176: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
-	20,  // 177: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
-	136, // [136:178] is the sub-list for method output_type
-	94,  // [94:136] is the sub-list for method input_type
-	94,  // [94:94] is the sub-list for extension type_name
-	94,  // [94:94] is the sub-list for extension extendee
-	0,   // [0:94] is the sub-list for field type_name
+	142, // 73: kvasir.admin.v1.NodeStatus.encryption:type_name -> kvasir.admin.v1.EncryptionStatus
+	1,   // 74: kvasir.admin.v1.Limitation.kind:type_name -> kvasir.admin.v1.Limitation.Kind
+	77,  // 75: kvasir.admin.v1.GetNodeStatusResponse.status:type_name -> kvasir.admin.v1.NodeStatus
+	79,  // 76: kvasir.admin.v1.OrchestratorStatus.access:type_name -> kvasir.admin.v1.AccessStatus
+	142, // 77: kvasir.admin.v1.OrchestratorStatus.encryption:type_name -> kvasir.admin.v1.EncryptionStatus
+	87,  // 78: kvasir.admin.v1.GetOrchestratorStatusResponse.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	143, // 79: kvasir.admin.v1.ObservedNode.health:type_name -> kvasir.topology.v1.NodeHealth
+	77,  // 80: kvasir.admin.v1.ObservedNode.status:type_name -> kvasir.admin.v1.NodeStatus
+	91,  // 81: kvasir.admin.v1.ObservedNode.checks:type_name -> kvasir.admin.v1.HealthCheck
+	87,  // 82: kvasir.admin.v1.ObservedOrchestrator.status:type_name -> kvasir.admin.v1.OrchestratorStatus
+	126, // 83: kvasir.admin.v1.GetClusterStatusResponse.topology:type_name -> kvasir.topology.v1.Topology
+	90,  // 84: kvasir.admin.v1.GetClusterStatusResponse.nodes:type_name -> kvasir.admin.v1.ObservedNode
+	92,  // 85: kvasir.admin.v1.GetClusterStatusResponse.orchestrators:type_name -> kvasir.admin.v1.ObservedOrchestrator
+	144, // 86: kvasir.admin.v1.GetClusterStatusResponse.conditions:type_name -> kvasir.topology.v1.Condition
+	145, // 87: kvasir.admin.v1.GetClusterStatusResponse.found:type_name -> kvasir.topology.v1.FoundHealth
+	135, // 88: kvasir.admin.v1.GetClusterStatusResponse.losses:type_name -> kvasir.topology.v1.Loss
+	96,  // 89: kvasir.admin.v1.GetRepairStatusResponse.vnodes:type_name -> kvasir.admin.v1.VnodeRepair
+	2,   // 90: kvasir.admin.v1.VnodeRepair.state:type_name -> kvasir.admin.v1.VnodeRepair.State
+	105, // 91: kvasir.admin.v1.ExplainCollectionResponse.replicas:type_name -> kvasir.admin.v1.CollectionReplica
+	108, // 92: kvasir.admin.v1.ListHintsResponse.groups:type_name -> kvasir.admin.v1.HintGroup
+	146, // 93: kvasir.admin.v1.ChangeLinksRequest.add:type_name -> kvasir.topology.v1.Link
+	115, // 94: kvasir.admin.v1.ChangeLinksRequest.give_up:type_name -> kvasir.admin.v1.ChangeLinksRequest.GiveUpEntry
+	113, // 95: kvasir.admin.v1.ListLinksResponse.links:type_name -> kvasir.admin.v1.LinkStatus
+	29,  // 96: kvasir.admin.v1.ControlService.RegisterNode:input_type -> kvasir.admin.v1.RegisterNodeRequest
+	32,  // 97: kvasir.admin.v1.ControlService.CreateNamespace:input_type -> kvasir.admin.v1.CreateNamespaceRequest
+	34,  // 98: kvasir.admin.v1.ControlService.UpdateNamespace:input_type -> kvasir.admin.v1.UpdateNamespaceRequest
+	36,  // 99: kvasir.admin.v1.ControlService.DropNamespace:input_type -> kvasir.admin.v1.DropNamespaceRequest
+	147, // 100: kvasir.admin.v1.ControlService.ConvertNamespace:input_type -> kvasir.admin.v1.ConvertNamespaceRequest
+	148, // 101: kvasir.admin.v1.ControlService.ChangeStandby:input_type -> kvasir.admin.v1.ChangeStandbyRequest
+	149, // 102: kvasir.admin.v1.ControlService.GetStandby:input_type -> kvasir.admin.v1.GetStandbyRequest
+	109, // 103: kvasir.admin.v1.ControlService.ChangeLinks:input_type -> kvasir.admin.v1.ChangeLinksRequest
+	38,  // 104: kvasir.admin.v1.ControlService.RenameNamespace:input_type -> kvasir.admin.v1.RenameNamespaceRequest
+	54,  // 105: kvasir.admin.v1.ControlService.ListChanges:input_type -> kvasir.admin.v1.ListChangesRequest
+	89,  // 106: kvasir.admin.v1.ControlService.GetClusterStatus:input_type -> kvasir.admin.v1.GetClusterStatusRequest
+	56,  // 107: kvasir.admin.v1.ControlService.StartOperation:input_type -> kvasir.admin.v1.StartOperationRequest
+	58,  // 108: kvasir.admin.v1.ControlService.SteerOperation:input_type -> kvasir.admin.v1.SteerOperationRequest
+	60,  // 109: kvasir.admin.v1.ControlService.ListOperations:input_type -> kvasir.admin.v1.ListOperationsRequest
+	62,  // 110: kvasir.admin.v1.ControlService.ReportOperation:input_type -> kvasir.admin.v1.ReportOperationRequest
+	40,  // 111: kvasir.admin.v1.ControlService.UpdateSettings:input_type -> kvasir.admin.v1.UpdateSettingsRequest
+	42,  // 112: kvasir.admin.v1.ControlService.ListSettings:input_type -> kvasir.admin.v1.ListSettingsRequest
+	44,  // 113: kvasir.admin.v1.ControlService.GetCapacity:input_type -> kvasir.admin.v1.GetCapacityRequest
+	50,  // 114: kvasir.admin.v1.ControlService.ListProvisions:input_type -> kvasir.admin.v1.ListProvisionsRequest
+	52,  // 115: kvasir.admin.v1.ControlService.AcceptLoss:input_type -> kvasir.admin.v1.AcceptLossRequest
+	5,   // 116: kvasir.admin.v1.ControlService.GrantLease:input_type -> kvasir.admin.v1.GrantLeaseRequest
+	7,   // 117: kvasir.admin.v1.ControlService.EvictCopies:input_type -> kvasir.admin.v1.EvictCopiesRequest
+	9,   // 118: kvasir.admin.v1.ControlService.RaiseLevel:input_type -> kvasir.admin.v1.RaiseLevelRequest
+	11,  // 119: kvasir.admin.v1.ControlService.HoldBack:input_type -> kvasir.admin.v1.HoldBackRequest
+	13,  // 120: kvasir.admin.v1.ControlService.AddOrchestrator:input_type -> kvasir.admin.v1.AddOrchestratorRequest
+	15,  // 121: kvasir.admin.v1.ControlService.RemoveOrchestrator:input_type -> kvasir.admin.v1.RemoveOrchestratorRequest
+	17,  // 122: kvasir.admin.v1.ControlService.RegisterOrchestrator:input_type -> kvasir.admin.v1.RegisterOrchestratorRequest
+	22,  // 123: kvasir.admin.v1.ControlService.GetAccess:input_type -> kvasir.admin.v1.GetAccessRequest
+	24,  // 124: kvasir.admin.v1.ControlService.ChangeAccess:input_type -> kvasir.admin.v1.ChangeAccessRequest
+	3,   // 125: kvasir.admin.v1.ControlService.GetLogins:input_type -> kvasir.admin.v1.GetLoginsRequest
+	74,  // 126: kvasir.admin.v1.StatusService.GetNodeStatus:input_type -> kvasir.admin.v1.GetNodeStatusRequest
+	86,  // 127: kvasir.admin.v1.StatusService.GetOrchestratorStatus:input_type -> kvasir.admin.v1.GetOrchestratorStatusRequest
+	70,  // 128: kvasir.admin.v1.StatusService.GetNodeUse:input_type -> kvasir.admin.v1.GetNodeUseRequest
+	66,  // 129: kvasir.admin.v1.StatusService.GetHotKeys:input_type -> kvasir.admin.v1.GetHotKeysRequest
+	111, // 130: kvasir.admin.v1.StatusService.ListLinks:input_type -> kvasir.admin.v1.ListLinksRequest
+	94,  // 131: kvasir.admin.v1.RepairService.GetRepairStatus:input_type -> kvasir.admin.v1.GetRepairStatusRequest
+	97,  // 132: kvasir.admin.v1.RepairService.StartRepair:input_type -> kvasir.admin.v1.StartRepairRequest
+	101, // 133: kvasir.admin.v1.RepairService.PauseRepair:input_type -> kvasir.admin.v1.PauseRepairRequest
+	103, // 134: kvasir.admin.v1.RepairService.ExplainCollection:input_type -> kvasir.admin.v1.ExplainCollectionRequest
+	106, // 135: kvasir.admin.v1.RepairService.ListHints:input_type -> kvasir.admin.v1.ListHintsRequest
+	99,  // 136: kvasir.admin.v1.RepairService.SettleNamespace:input_type -> kvasir.admin.v1.SettleNamespaceRequest
+	19,  // 137: kvasir.admin.v1.AccessService.WhoAmI:input_type -> kvasir.admin.v1.WhoAmIRequest
+	30,  // 138: kvasir.admin.v1.ControlService.RegisterNode:output_type -> kvasir.admin.v1.RegisterNodeResponse
+	33,  // 139: kvasir.admin.v1.ControlService.CreateNamespace:output_type -> kvasir.admin.v1.CreateNamespaceResponse
+	35,  // 140: kvasir.admin.v1.ControlService.UpdateNamespace:output_type -> kvasir.admin.v1.UpdateNamespaceResponse
+	37,  // 141: kvasir.admin.v1.ControlService.DropNamespace:output_type -> kvasir.admin.v1.DropNamespaceResponse
+	150, // 142: kvasir.admin.v1.ControlService.ConvertNamespace:output_type -> kvasir.admin.v1.ConvertNamespaceResponse
+	151, // 143: kvasir.admin.v1.ControlService.ChangeStandby:output_type -> kvasir.admin.v1.ChangeStandbyResponse
+	152, // 144: kvasir.admin.v1.ControlService.GetStandby:output_type -> kvasir.admin.v1.GetStandbyResponse
+	110, // 145: kvasir.admin.v1.ControlService.ChangeLinks:output_type -> kvasir.admin.v1.ChangeLinksResponse
+	39,  // 146: kvasir.admin.v1.ControlService.RenameNamespace:output_type -> kvasir.admin.v1.RenameNamespaceResponse
+	55,  // 147: kvasir.admin.v1.ControlService.ListChanges:output_type -> kvasir.admin.v1.ListChangesResponse
+	93,  // 148: kvasir.admin.v1.ControlService.GetClusterStatus:output_type -> kvasir.admin.v1.GetClusterStatusResponse
+	57,  // 149: kvasir.admin.v1.ControlService.StartOperation:output_type -> kvasir.admin.v1.StartOperationResponse
+	59,  // 150: kvasir.admin.v1.ControlService.SteerOperation:output_type -> kvasir.admin.v1.SteerOperationResponse
+	61,  // 151: kvasir.admin.v1.ControlService.ListOperations:output_type -> kvasir.admin.v1.ListOperationsResponse
+	63,  // 152: kvasir.admin.v1.ControlService.ReportOperation:output_type -> kvasir.admin.v1.ReportOperationResponse
+	41,  // 153: kvasir.admin.v1.ControlService.UpdateSettings:output_type -> kvasir.admin.v1.UpdateSettingsResponse
+	43,  // 154: kvasir.admin.v1.ControlService.ListSettings:output_type -> kvasir.admin.v1.ListSettingsResponse
+	45,  // 155: kvasir.admin.v1.ControlService.GetCapacity:output_type -> kvasir.admin.v1.GetCapacityResponse
+	51,  // 156: kvasir.admin.v1.ControlService.ListProvisions:output_type -> kvasir.admin.v1.ListProvisionsResponse
+	53,  // 157: kvasir.admin.v1.ControlService.AcceptLoss:output_type -> kvasir.admin.v1.AcceptLossResponse
+	6,   // 158: kvasir.admin.v1.ControlService.GrantLease:output_type -> kvasir.admin.v1.GrantLeaseResponse
+	8,   // 159: kvasir.admin.v1.ControlService.EvictCopies:output_type -> kvasir.admin.v1.EvictCopiesResponse
+	10,  // 160: kvasir.admin.v1.ControlService.RaiseLevel:output_type -> kvasir.admin.v1.RaiseLevelResponse
+	12,  // 161: kvasir.admin.v1.ControlService.HoldBack:output_type -> kvasir.admin.v1.HoldBackResponse
+	14,  // 162: kvasir.admin.v1.ControlService.AddOrchestrator:output_type -> kvasir.admin.v1.AddOrchestratorResponse
+	16,  // 163: kvasir.admin.v1.ControlService.RemoveOrchestrator:output_type -> kvasir.admin.v1.RemoveOrchestratorResponse
+	18,  // 164: kvasir.admin.v1.ControlService.RegisterOrchestrator:output_type -> kvasir.admin.v1.RegisterOrchestratorResponse
+	23,  // 165: kvasir.admin.v1.ControlService.GetAccess:output_type -> kvasir.admin.v1.GetAccessResponse
+	28,  // 166: kvasir.admin.v1.ControlService.ChangeAccess:output_type -> kvasir.admin.v1.ChangeAccessResponse
+	4,   // 167: kvasir.admin.v1.ControlService.GetLogins:output_type -> kvasir.admin.v1.GetLoginsResponse
+	85,  // 168: kvasir.admin.v1.StatusService.GetNodeStatus:output_type -> kvasir.admin.v1.GetNodeStatusResponse
+	88,  // 169: kvasir.admin.v1.StatusService.GetOrchestratorStatus:output_type -> kvasir.admin.v1.GetOrchestratorStatusResponse
+	71,  // 170: kvasir.admin.v1.StatusService.GetNodeUse:output_type -> kvasir.admin.v1.GetNodeUseResponse
+	67,  // 171: kvasir.admin.v1.StatusService.GetHotKeys:output_type -> kvasir.admin.v1.GetHotKeysResponse
+	112, // 172: kvasir.admin.v1.StatusService.ListLinks:output_type -> kvasir.admin.v1.ListLinksResponse
+	95,  // 173: kvasir.admin.v1.RepairService.GetRepairStatus:output_type -> kvasir.admin.v1.GetRepairStatusResponse
+	98,  // 174: kvasir.admin.v1.RepairService.StartRepair:output_type -> kvasir.admin.v1.StartRepairResponse
+	102, // 175: kvasir.admin.v1.RepairService.PauseRepair:output_type -> kvasir.admin.v1.PauseRepairResponse
+	104, // 176: kvasir.admin.v1.RepairService.ExplainCollection:output_type -> kvasir.admin.v1.ExplainCollectionResponse
+	107, // 177: kvasir.admin.v1.RepairService.ListHints:output_type -> kvasir.admin.v1.ListHintsResponse
+	100, // 178: kvasir.admin.v1.RepairService.SettleNamespace:output_type -> kvasir.admin.v1.SettleNamespaceResponse
+	20,  // 179: kvasir.admin.v1.AccessService.WhoAmI:output_type -> kvasir.admin.v1.WhoAmIResponse
+	138, // [138:180] is the sub-list for method output_type
+	96,  // [96:138] is the sub-list for method input_type
+	96,  // [96:96] is the sub-list for extension type_name
+	96,  // [96:96] is the sub-list for extension extendee
+	0,   // [0:96] is the sub-list for field type_name
 }
 
 func init() { file_kvasir_admin_v1_admin_proto_init() }
@@ -9168,6 +9205,7 @@ func file_kvasir_admin_v1_admin_proto_init() {
 		return
 	}
 	file_kvasir_admin_v1_cutover_proto_init()
+	file_kvasir_admin_v1_encryption_proto_init()
 	file_kvasir_admin_v1_usage_proto_init()
 	file_kvasir_admin_v1_backup_proto_init()
 	file_kvasir_admin_v1_position_proto_init()

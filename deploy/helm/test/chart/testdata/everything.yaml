@@ -6,6 +6,7 @@ externalService: {type: LoadBalancer, annotations: {balancer.example/internal: "
 selectByInstance: false
 podSecurityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
 imagePullSecrets: [images]
+encryptionSecret: shop-encryption
 tls: {secret: shop-tls, gossipSecret: shop-gossip}
 nodes:
   replicas: 6
