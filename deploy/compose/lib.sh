@@ -6,9 +6,25 @@ fail() { echo "test-compose: FAILED: $*" >&2; exit 1; }
 
 compose() { deploy/compose/compose.sh "$@" </dev/null; }
 
-# kvctl through the published ports in $endpoints, with the TLS flags in $identity.
+# kvctl through the published ports in $endpoints, with the TLS flags in $identity. On a busy machine, one sync can take seconds.
 identity=
-kvctl() { bin/kvctl --endpoints "$endpoints" $identity "$@"; }
+kvctl() { bin/kvctl --endpoints "$endpoints" --timeout 30s $identity "$@"; }
+
+# kvctl_at is kvctl through one port.
+kvctl_at() ( # kvctl_at PORT ARGUMENTS...
+	endpoints="127.0.0.1:$1"
+	shift
+	kvctl "$@"
+)
+
+# change is kvctl for a change that may be made twice. Slow disks make the orchestrators elect another leader, and a command that
+# meets the election ends with code 4.
+change() { within 120 is_confirmed "$@"; }
+is_confirmed() {
+	kvctl "$@" >/dev/null && return
+	[ $? -eq 4 ] || fail "'kvctl $*' failed"
+	return 1
+}
 
 expect() { # expect WANT COMMAND...
 	want="$1"; shift

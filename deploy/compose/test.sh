@@ -21,6 +21,7 @@ main="${COMPOSE_PROJECT_NAME}_default" cut="${COMPOSE_PROJECT_NAME}_cut"
 replace_after=5
 [ -z "$FULL_SIZE" ] || replace_after=20 # a pause has to be shorter
 began=$(date +%s)
+rules="$(mktemp)"
 . deploy/compose/lib.sh
 
 cleanup() {
@@ -33,6 +34,7 @@ cleanup() {
 	docker rm -fv "$COMPOSE_PROJECT_NAME-load" "$COMPOSE_PROJECT_NAME-alone" >/dev/null 2>&1 || true
 	docker volume rm "$COMPOSE_PROJECT_NAME-alone" >/dev/null 2>&1 || true
 	compose down >/dev/null 2>&1 || status=1
+	rm -f "$rules"
 	docker network rm "$cut" >/dev/null 2>&1 || true
 	docker rmi "$KVASIR_IMAGE" >/dev/null 2>&1 || true
 	left="$(docker ps -aq --filter "name=$COMPOSE_PROJECT_NAME"; docker volume ls -q --filter "name=$COMPOSE_PROJECT_NAME"; docker network ls -q --filter "name=$COMPOSE_PROJECT_NAME")"
@@ -78,8 +80,8 @@ plain() {
 	compose up
 	within 120 healthy
 	step "put and get through node1's port"
-	bin/kvctl --endpoints 127.0.0.1:7700 put greeting hello
-	expect hello bin/kvctl --endpoints 127.0.0.1:7700 get greeting
+	kvctl_at 7700 put greeting hello
+	expect hello kvctl_at 7700 get greeting
 	expect hello kvctl get greeting -r all
 	kvctl put greeting hello -n redis >/dev/null
 	# \$5 and hello: what a client of Redis gets, without one
@@ -89,19 +91,19 @@ plain() {
 	echo n | script -qec "make --no-print-directory compose-down" /dev/null >/dev/null || fail "make compose-down fails after the answer no"
 	expect hello kvctl get greeting
 	step "a report, with the reporting node's container killed in between"
-	kvctl namespace set default --reporting degrade >/dev/null
+	change namespace set default --reporting degrade
 	within 60 counts 1
 	docker kill "$(container report1)" >/dev/null
-	kvctl --timeout 10s put meanwhile written >/dev/null
-	if kvctl report count >/dev/null 2>&1; then fail "a report was answered without a reporting node"; fi
+	kvctl put meanwhile written >/dev/null
+	if kvctl --timeout 5s report count >/dev/null 2>&1; then fail "a report was answered without a reporting node"; fi
 	docker start "$(container report1)" >/dev/null
 	within 60 counts 2
-	kvctl namespace set default --reporting off >/dev/null
+	change namespace set default --reporting off
 	step "restarting every process, through node1's port"
-	bin/kvctl --endpoints 127.0.0.1:7700 cluster roll | tail -1
+	kvctl_at 7700 cluster roll | tail -1
 	step "killing node2's container"
 	docker kill "$(container node2)" >/dev/null
-	expect hello bin/kvctl --endpoints 127.0.0.1:7700 get greeting
+	expect hello kvctl_at 7700 get greeting
 	kvctl put greeting again
 	expect again kvctl get greeting
 	step "waiting for the containers' own health checks"
@@ -118,7 +120,7 @@ autonomy() {
 	compose autonomy
 	within 90 orchestrators_up 3
 	expect 65532:65532 docker inspect -f '{{.Config.User}}' "$(container orch1)"
-	kvctl config set -f - <<-RULES
+	cat >"$rules" <<-RULES
 		replace_after: ${replace_after}s
 		auto_scaling_group:
 		  min_capacity: 5
@@ -128,6 +130,7 @@ autonomy() {
 		  scale_up_cooldown: 5s
 		  scale_down_cooldown: 5s
 	RULES
+	change config set -f "$rules"
 	within 60 whole 5
 }
 
@@ -190,7 +193,7 @@ scaling() {
 replaced() { # replaced NODE COMMAND...
 	lost="$1"; shift
 	from="$(since_number)"
-	kvctl config set auto_scaling_group.max_capacity 5 >/dev/null # this is not about load
+	change config set auto_scaling_group.max_capacity 5 # this is not about load
 	step "$* $lost, under load"
 	load 180s 2
 	within 30 running_load
@@ -230,7 +233,7 @@ secure() {
 	expect hello kvctl get greeting
 	identify admin
 	step "launching a sixth node"
-	kvctl config set auto_scaling_group.min_capacity 6 auto_scaling_group.max_capacity 6 >/dev/null
+	change config set auto_scaling_group.min_capacity 6 auto_scaling_group.max_capacity 6
 	within 180 whole 6
 	step "rotating the keys, also of that node"
 	[ "$(kvctl encryption rotate | grep -c '^node')" -eq 6 ] || fail "not all nodes have a key"
