@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
@@ -35,6 +36,7 @@ type expiries struct {
 	seen, began hlc.Timestamp
 	// newest is the latest version that has been applied. It may follow seen: a large program stands at the time of its lock (rule 18).
 	newest hlc.Timestamp
+	locks  lockedTimes
 	// search is nil unless one runs. took is the time of the last one.
 	search *search
 	took   time.Duration
@@ -85,7 +87,7 @@ func (w *watch) restartExpiries(from deadline, position hlc.Timestamp) error {
 	w.countExpiryWatches(w.origin, 1)
 	w.expiries = &expiries{
 		origin: w.origin, queue: newExpiryQueue(deadline{}, w.expiryRoom), complete: from, seen: min(position, from.time()-1), began: position,
-		ahead: map[string]*change{}, withheld: map[string][]*change{},
+		locks: lockedTimes{rule: w.rule}, ahead: map[string]*change{}, withheld: map[string][]*change{},
 	}
 	if !w.inOrder { // it must not wait for replicas
 		return nil
@@ -116,6 +118,7 @@ func (w *watch) track(c *change) {
 	x := w.expiries
 	w.expireUpTo(c.at)
 	x.queue.apply(c, w.heads)
+	x.locks.see(c)
 	x.newest = max(x.newest, c.version.Latest())
 	x.complete = earlier(x.complete, x.queue.limit)
 	if x.search != nil {
@@ -143,6 +146,7 @@ func (w *watch) expireUpTo(t hlc.Timestamp) {
 	for {
 		w.adoptSearch()
 		for e := x.queue.takeBefore(earlier(end, x.complete)); e != nil; e = x.queue.takeBefore(earlier(end, x.complete)) {
+			e.doubtful = e.doubtful || x.locks.covers(e)
 			w.addExpiry(e, place)
 		}
 		if !w.inOrder || !x.complete.before(end) || w.expiryErr != nil {
@@ -176,6 +180,7 @@ func (w *watch) expireFor(p position) position {
 	}
 	if w.tracks() {
 		w.expireUpTo(p.watermark)
+		x.locks.forget(changelog.Before(min(x.seen, x.complete.time()), changelog.LookBack))
 		w.due = w.due || (w.inOrder && len(w.changes) > 0) // the client holds back the last changes until it sees what follows
 		soon := hlc.At(x.seen.Millis() + (searchMargin + 2*x.took).Milliseconds())
 		if due := x.complete.time(); due <= w.until && (due <= x.seen || due < soon && x.queue.bytes <= w.expiryRoom()/2) {

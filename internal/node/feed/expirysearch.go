@@ -184,13 +184,15 @@ func (s *search) run(ctx context.Context) error {
 	needed := min(s.position, s.found.from.time()-1)
 	span := logSpan{origin: s.origin, keys: s.keys, after: changelog.Before(needed, changelog.LookBack), needed: needed, until: min(s.position, s.found.limit.time())}
 	return s.retry(ctx, func(_ *topology.Topology, ns *topology.Namespace) error {
+		locks := lockedTimes{rule: ns.Partition}
 		begins, err := s.readLog(ctx, ns, span, func(c *change) {
 			if c.at <= s.position && !mutant.On("expiry-without-look-back") {
 				s.found.apply(c, ns.HasHeads())
+				locks.see(c)
 			}
 		})
 		for _, e := range s.found.heap {
-			e.doubtful = e.doubtful || e.time() <= begins
+			e.doubtful = e.doubtful || e.time() <= begins || locks.covers(e)
 		}
 		s.logsBegin = begins
 		return err
@@ -363,12 +365,18 @@ type logSpan struct {
 	after, until hlc.Timestamp
 	// The changes up to needed are not worth waiting for a replica that is down.
 	needed hlc.Timestamp
+	// goesOn, unless it is nil, says whether the span continues after a time from until on.
+	goesOn func(hlc.Timestamp) bool
+}
+
+func (s logSpan) endsAt(t hlc.Timestamp) bool {
+	return t >= s.until && (s.goesOn == nil || !s.goesOn(t))
 }
 
 // readLog visits the changes of a span. It skips what the logs no longer have, and returns after when it has visited all.
 func (s *Service) readLog(ctx context.Context, ns *topology.Namespace, span logSpan, visit func(*change)) (after hlc.Timestamp, _ error) {
 	after = span.after
-	for r := (*reader)(nil); after < span.until && (r == nil || r.watermark < span.until); {
+	for r := (*reader)(nil); after < span.until && (r == nil || !span.endsAt(r.watermark)); {
 		if r == nil {
 			r = s.newReader(span.origin, ns, span.keys, position{watermark: after, allRead: after})
 			r.keysOnly = !ns.HasHeads() // range tombstones and lifespans are in values
@@ -395,35 +403,4 @@ func (s *Service) readLog(ctx context.Context, ns *topology.Namespace, span logS
 		}
 	}
 	return after, nil
-}
-
-// hasExpired reports whether a value was the record of its key until its expiry. The logs have closed a time that is no earlier.
-func (s *Service) hasExpired(ctx context.Context, o origin, ns *topology.Namespace, e *expiry, closed hlc.Timestamp) (bool, error) {
-	key := []byte(e.key)
-	s.metrics.readFirst.Inc()
-	current, err := s.cfg.Current(ctx, ns, key, kvv1.Fallback_FALLBACK_COMPLETE)
-	switch written := current.Written(); {
-	case err != nil:
-		return false, err
-	case written == e.version && current.Kind == record.Value:
-		return current.ExpiresAt == e.millis, nil
-	case written == e.version: // a lock has found the value expired, but perhaps at another time
-	case current.Kind != 0 && written.Latest() < e.time() && !written.IsZero():
-		return false, nil
-	}
-	return s.logShowsExpiry(ctx, o, ns, e, closed)
-}
-
-// logShowsExpiry is hasExpired for a key that has been written or collected since the expiry. It returns a gapError if the logs cannot tell.
-func (s *Service) logShowsExpiry(ctx context.Context, o origin, ns *topology.Namespace, e *expiry, closed hlc.Timestamp) (bool, error) {
-	keys := selection{start: []byte(e.key), end: []byte(e.key + "\x00")}
-	span := logSpan{origin: o, keys: keys, after: min(e.version.Time, e.time()) - 1, needed: e.time() - 1, until: max(closed, e.time())}
-	fate := expiryFate{of: e}
-	after, err := s.readLog(ctx, ns, span, fate.see)
-	if after >= e.time() {
-		return false, &gapError{begins: after, needed: e.time()}
-	}
-	// A round that has failed leaves its record on a minority, and no change.
-	failed := ns.Conditional && !fate.shown && after < e.version.Time
-	return !fate.isCancelled() && !failed, err
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
@@ -40,6 +41,7 @@ type watch struct {
 	labels bool
 	// heads is set if the namespace has them, and so may have large programs.
 	heads bool
+	rule  partition.Rule
 	spans spans
 	// cleared is set once the watch has met range tombstones for which it needs a list. listedClearing has them while it sends that.
 	cleared, listedClearing *change
@@ -217,6 +219,7 @@ func (w *watch) current() (*topology.Namespace, error) {
 
 func (w *watch) setOrigin(t *topology.Topology, ns *topology.Namespace) {
 	w.origin, w.heads, w.labels, w.spans = originOf(t, ns), ns.HasHeads(), ns.HasHeads() && !w.req.GetRaw(), spans{}
+	w.rule = ns.Partition
 }
 
 // begin gives the watch its first position.

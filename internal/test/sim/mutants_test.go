@@ -302,6 +302,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"feed-preview", "a consumer gets the watermark of the reachable logs", "feed", "TestPreviewSkipsNothing"},
 	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
 	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
+	{"expiry-during-a-large-program", "a value expires for a watch although a large program has replaced it in time", "feed", "TestALargeProgramAvertsAnExpiry"},
 	{"expiry-not-averted", "a value expires for a watch although a transaction has locked it in time", "feed", "TestATransactionAvertsAnExpiry"},
 	{"expiry-unverified", "a watch believes a single replica that a value has expired", "feed", "TestAStaleReplicaCausesNoExpiry"},
 	{"expiry-without-look-back", "a search for expiries believes the replicas about recent writes", "feed", "TestWritesThatArriveOutOfOrder"},
