@@ -89,7 +89,11 @@ func (w *watch) catchUpReader(ctx context.Context, ns *topology.Namespace) *read
 	case <-ctx.Done():
 		return nil
 	}
-	r := w.newReader(w.origin, ns, w.keys, w.position)
+	keys := w.keys
+	if w.labels {
+		keys = keys.ofUsers(w.rule)
+	}
+	r := w.newReader(w.origin, ns, keys, w.position)
 	r.keysOnly, r.preview = w.req.GetKeysOnly(), w.preview != nil
 	w.own.Store(r)
 	w.catchUpBegan = time.Now()

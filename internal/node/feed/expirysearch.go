@@ -63,7 +63,7 @@ type search struct {
 func (w *watch) newSearch(cancel context.CancelFunc) *search {
 	x := w.expiries
 	return &search{
-		Service: w.Service, origin: x.origin, keys: w.keys, position: x.seen, newest: max(x.seen, x.newest), began: time.Now(), cancel: cancel,
+		Service: w.Service, origin: x.origin, keys: w.keys.ofUsers(w.rule), position: x.seen, newest: max(x.seen, x.newest), began: time.Now(), cancel: cancel,
 		done: make(chan struct{}), found: newExpiryQueue(x.complete, w.expiryRoom),
 	}
 }
@@ -274,7 +274,7 @@ func (s *search) searchReplica(ctx context.Context, t *topology.Topology, ns *to
 			until := s.found.limit.time()
 			s.mu.Unlock()
 			res, err := s.call(ctx, t, node, &replicav1.Changes{
-				Namespace: ns.ID, Vnodes: []uint32{vnode}, Start: start, End: ns.Partition.UserEnd(s.keys.end), After: uint64(after), Until: uint64(until),
+				Namespace: ns.ID, Vnodes: []uint32{vnode}, Start: start, End: s.keys.end, After: uint64(after), Until: uint64(until),
 				Rows: rows, KeepTraces: true, LimitBytes: pageBytes,
 			})
 			if err == nil {

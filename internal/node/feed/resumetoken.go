@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
@@ -109,6 +110,12 @@ func (s *selection) hasVnode(v uint32) bool { return s.shares == 0 || v%s.shares
 
 func (s *selection) has(vnode uint32, key []byte) bool {
 	return string(key) >= string(s.start) && (len(s.end) == 0 || string(key) < string(s.end)) && s.hasVnode(vnode)
+}
+
+// ofUsers leaves out the pages of collections, which are most of the bytes in some logs. Locks and range tombstones are always read.
+func (s selection) ofUsers(rule partition.Rule) selection {
+	s.end = rule.UserEnd(s.end)
+	return s
 }
 
 // vnodes returns those that may have selected keys.
