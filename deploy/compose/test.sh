@@ -28,8 +28,8 @@ cleanup() {
 	status=$?
 	trap - EXIT
 	if [ $status -ne 0 ]; then
-		for show in "cluster status" "capacity explain" "events"; do kvctl $show 2>&1 || true; done
 		compose logs --no-color --tail=8 2>&1 || true
+		for show in "capacity explain" "events" "cluster status" "health"; do kvctl $show 2>&1 || true; done
 	fi
 	docker rm -fv "$COMPOSE_PROJECT_NAME-load" "$COMPOSE_PROJECT_NAME-alone" >/dev/null 2>&1 || true
 	docker volume rm "$COMPOSE_PROJECT_NAME-alone" >/dev/null 2>&1 || true
@@ -100,7 +100,7 @@ plain() {
 	within 60 counts 2
 	change namespace set default --reporting off
 	step "restarting every process, through node1's port"
-	kvctl_at 7700 cluster roll | tail -1
+	kvctl_at 7700 cluster roll
 	step "killing node2's container"
 	docker kill "$(container node2)" >/dev/null
 	expect hello kvctl_at 7700 get greeting
