@@ -6,13 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/kvasirdb/kvasir/internal/control/raftgroup"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
-	"github.com/kvasirdb/kvasir/internal/sys/chans"
 	"github.com/kvasirdb/kvasir/internal/transport/atrest"
 	"github.com/kvasirdb/kvasir/internal/transport/kverror"
 )
@@ -64,20 +62,4 @@ func (o *Orchestrator) raftFailed(err error) {
 		err = atrest.Unencrypted("orchestrator", o.cfg.Name)
 	}
 	o.cfg.Fatal(err)
-}
-
-// endIfKeyRequired ends an orchestrator without a key when it learns that the cluster requires one. This is for a member that starts
-// with a copy of its directory from before the encryption: Raft asks about keys only if a store is empty.
-func (o *Orchestrator) endIfKeyRequired(run context.Context) {
-	var before *topology.Topology
-	for len(o.masterKeys) == 0 && chans.Await(run, time.After(censusInterval)) {
-		t := o.machine.topology()
-		// While it catches up, it passes through topologies whose settings no longer hold.
-		steady := t != nil && t == before && o.led()
-		if steady && t.Settings.RequireEncryption == topology.On {
-			o.cfg.Fatal(atrest.Unencrypted("orchestrator", o.cfg.Name))
-			return
-		}
-		before = t
-	}
 }

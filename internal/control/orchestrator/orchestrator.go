@@ -220,7 +220,6 @@ func (o *Orchestrator) open(run context.Context) error {
 	o.workers.Go(func() { o.lead(run) })
 	o.workers.Go(func() { o.abdicateWhenSlow(run) })
 	o.workers.Go(func() { o.keepVersion(run) })
-	o.workers.Go(func() { o.endIfKeyRequired(run) })
 	o.workers.Go(func() { o.keepMembership(run) })
 	o.workers.Go(func() { o.startGossipAndProbes(run) })
 	o.workers.Go(func() { o.backups.run(run) })

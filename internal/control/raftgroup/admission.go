@@ -102,7 +102,7 @@ func (a *admission) meet(servers ...raft.Server) {
 	}
 }
 
-// run returns once this server may take part, with ErrKeyRequired if it may not, or with ErrClosed if it stops before.
+// run returns once this server may take part, or with ErrClosed if it stops before.
 func (a *admission) run() error {
 	defer a.calls.Wait()
 	defer close(a.ended)
@@ -120,17 +120,8 @@ func (a *admission) run() error {
 			a.note(got)
 		case call := <-a.r.transport.Consumer():
 			a.r.transport.book.note(call)
-			leader, term := a.answer(call)
-			if leader == nil {
-				continue
-			}
-			switch err := a.checkKey(*leader); {
-			case err == nil:
+			if leader, term := a.answer(call); leader != nil {
 				return errors.Join(a.keepGroup(), a.promise(term, leader.Addr), a.r.store.SetUint64(stableAdmitted, term))
-			case errors.Is(err, ErrKeyRequired):
-				return err
-			default:
-				a.r.logger.Debug("the leader does not say whether the group requires a key", "leader", string(leader.ID), "error", err)
 			}
 		}
 	}

@@ -61,40 +61,75 @@ func TestAStartLeavesNoStaleFile(t *testing.T) {
 }
 
 // The others have just restarted, so their state machines do not know of the requirement yet.
-func TestAnEmptiedServerWithoutARequiredKeyStoresNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		keys := masterkey.Keys{masterkey.New()}
-		c := newCluster(t, 1, Config{MasterKeys: keys})
-		defer c.stop()
-		c.mustPropose(990, 1000) // the last one is requireKey
-		want := c.waitEqual()
-		for _, s := range clusterServers {
-			c.crash(s.Name)
-		}
-		c.start("a")
-		c.start("c")
-		ended := make(chan error, 1)
-		c.config.MasterKeys, c.config.Fatal = masterkey.Keys{}, func(err error) { ended <- err }
-		c.wipe("b")
-		c.start("b")
-		select {
-		case err := <-ended:
-			if !errors.Is(err, ErrKeyRequired) {
-				t.Errorf("the server ends with %v", err)
-			}
-		case <-time.After(time.Minute):
-			t.Error("the server runs without a key")
-		}
-		if last, err := c.server("b").store.LastIndex(); last != 0 || err != nil {
-			t.Errorf("the server has stored %d entries in clear: %v", last, err)
-		}
+func TestAServerWithoutARequiredKeyStoresNothing(t *testing.T) {
+	for _, store := range []string{"empty", "a plain copy"} {
+		t.Run(store, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				keys := masterkey.Keys{masterkey.New()}
+				c := newCluster(t, 1, Config{MasterKeys: masterkey.Keys{}})
+				defer c.stop()
+				c.mustPropose(980, 989)
+				c.waitEqual()
+				plain, had := vfs.NewCrashableMem(), uint64(0)
+				if store != "empty" {
+					plain = c.members["b"].fs.CrashClone(vfs.CrashCloneCfg{})
+					had, _ = c.server("b").store.LastIndex()
+				}
+				c.restartAllWith(keys, "a", "b", "c")
+				c.mustPropose(990, 1000) // the last one is requireKey
+				want := c.waitEqual()
+				c.restartAllWith(keys, "a", "c")
 
-		c.crash("b")
-		c.config.MasterKeys = keys
+				ended := make(chan error, 1)
+				c.config.MasterKeys, c.config.Fatal = masterkey.Keys{}, func(err error) { ended <- err }
+				c.members["b"].fs = plain
+				c.start("b")
+				select {
+				case err := <-ended:
+					if !errors.Is(err, ErrKeyRequired) {
+						t.Errorf("the server ends with %v", err)
+					}
+				case <-time.After(time.Minute):
+					t.Error("the server runs without a key")
+				}
+				if last, err := c.server("b").store.LastIndex(); last != had || err != nil {
+					t.Errorf("the server has stored %d entries in clear: %v", last-had, err)
+				}
+
+				c.crash("b")
+				c.config.MasterKeys = keys
+				c.start("b")
+				c.present("b")
+				if got := c.waitEqual(); !slices.Equal(got, want) {
+					t.Errorf("with a key, the server gets %v", got)
+				}
+			})
+		})
+	}
+}
+
+// restartAllWith ends all servers, and starts some of them with keys.
+func (c *cluster) restartAllWith(keys masterkey.Keys, names ...string) {
+	for _, s := range clusterServers {
+		c.crash(s.Name)
+	}
+	c.config.MasterKeys = keys
+	for _, name := range names {
+		c.start(name)
+	}
+}
+
+func TestServersWithAndWithoutAKeyWorkTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, Config{MasterKeys: masterkey.Keys{}})
+		defer c.stop()
+		c.mustPropose(1, 5)
+		c.restartAllWith(masterkey.Keys{masterkey.New()}, "a", "c")
+		c.mustPropose(6, 10)
+		c.config.MasterKeys = masterkey.Keys{}
 		c.start("b")
-		c.present("b")
-		if got := c.waitEqual(); !slices.Equal(got, want) {
-			t.Errorf("with a key, the server gets %v", got)
-		}
+		c.mustHave(1, 10)
+		c.crash("c")
+		c.mustPropose(11, 15)
 	})
 }

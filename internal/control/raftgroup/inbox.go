@@ -16,8 +16,12 @@ type inbox struct {
 	voting *atomic.Pointer[raft.Raft]
 	self   raft.RPCHeader
 	calls  chan raft.RPC
-	// keyQuestion takes the question of admission.checkKey. It does not block.
+	// mayStore is set if the server has a key, or has learned that it needs none. lacksKey ends the server.
+	mayStore atomic.Bool
+	lacksKey func()
+	// keyQuestion answers the question of another server, and spawn runs a function in the background.
 	keyQuestion func(raft.RPC)
+	spawn       func(func())
 }
 
 // Consumer implements raft.Transport.
@@ -42,23 +46,31 @@ func (in *inbox) run(server *raft.Raft, stop <-chan struct{}) {
 			case *raft.RequestVoteRequest:
 				in.vouch(server, &req.RPCHeader, req.LastLogIndex, req.LastLogTerm)
 			}
-			select {
-			case <-stop:
-				return
-			case in.calls <- call:
+			if leader, hasData := senderOfData(call); hasData && !in.mayStore.Load() {
+				in.spawn(func() { in.passIfNoKeyRequired(call, leader, stop) })
+			} else {
+				in.pass(call, stop)
 			}
 		}
 	}
 }
 
+// pass gives a call to the library, unless stop is closed before.
+func (in *inbox) pass(call raft.RPC, stop <-chan struct{}) {
+	select {
+	case <-stop:
+	case in.calls <- call:
+	}
+}
+
 // answer answers the calls that the library must not get, and reports whether it has. These are the questions of an empty server
-// (see admission.query and admission.checkKey), and everything about elections while this server catches up.
+// (see admission.query) and of one without a key, and everything about elections while this server catches up.
 func (in *inbox) answer(server *raft.Raft, call raft.RPC) bool {
 	votes := in.voting.Load() != nil
 	switch req := call.Command.(type) {
 	case *raft.RequestVoteRequest:
 		if isKeyQuestion(req) {
-			in.keyQuestion(call)
+			in.spawn(func() { in.keyQuestion(call) })
 			return true
 		}
 		if votes && req.Term != 0 {

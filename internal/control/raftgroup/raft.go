@@ -194,8 +194,10 @@ func (r *Raft) startServer(cfg Config, sm StateMachine) error {
 	if !caughtUp {
 		conf.HeartbeatTimeout, conf.ElectionTimeout = neverTimeout, neverTimeout
 	}
-	in := &inbox{transport: r.transport, store: r.store, voting: &r.raft, self: cfg.header(), calls: make(chan raft.RPC)}
-	in.keyQuestion = func(call raft.RPC) { r.workers.Go(func() { r.answerKeyQuestion(cfg, call) }) }
+	in := &inbox{transport: r.transport, store: r.store, voting: &r.raft, self: cfg.header(), calls: make(chan raft.RPC), spawn: r.workers.Go}
+	in.mayStore.Store(r.store.keyring != nil)
+	in.lacksKey = sync.OnceFunc(func() { cfg.Fatal(ErrKeyRequired) })
+	in.keyQuestion = func(call raft.RPC) { r.answerKeyQuestion(cfg, call) }
 	server, err := raft.NewRaft(conf, machine{to: sm}, r.store, r.store, r.store, in)
 	if err != nil {
 		return err
