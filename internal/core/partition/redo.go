@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -152,7 +153,7 @@ func (r *Round) lock(c *caspaxos.Change, version record.Version) {
 	r.force(Write{Key: LockKey(r.HeadKey), Value: Lock{Request: c.Transaction}.encode()}, version)
 }
 
-// advance takes the next step for the lock that the round has found (rules 2 to 4).
+// advance takes the next step for the lock that the round has found (rules 2 to 4, and 7).
 func (r *Round) advance(row Row, version record.Version) {
 	rec, err := row.Decode()
 	if r.err = cmp.Or(r.err, err); r.err != nil {
@@ -161,6 +162,11 @@ func (r *Round) advance(row Row, version record.Version) {
 	lock, next := decodeLock(rec.Payload), Write{Key: row.Key}
 	switch {
 	case lock.Verdict != 0:
+	case r.Retake == rec.Written():
+		assert.That(version != r.ballot, "the feed can tell the two locks apart", version)
+		r.force(next, version)
+		r.force(Write{Key: row.Key, Value: rec.Payload}, r.ballot)
+		return
 	case r.Commit != nil && (r.Commit.Of == rec.Written() || mutant.On("commit-without-lock")):
 		if lock = r.Commit.Lock; lock.Log.Segments > 0 && r.Found.NoRoom == caspaxos.NotWritable {
 			lock = Lock{Request: lock.Request, Verdict: caspaxos.NotWritable}

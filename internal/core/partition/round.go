@@ -46,6 +46,8 @@ type Round struct {
 	Cache *Cache
 	// Commit, unless it is nil, ends the large program that holds the lock.
 	Commit *Commit
+	// Retake, unless it is zero, is the version of a lock that the round releases at its first version, and takes again at its ballot.
+	Retake record.Version
 	// LacksValues is set if Stored and Speculate may leave values out, because all changes replace whole rows.
 	LacksValues bool
 	// Cleared is set by Propose if a change has cleared some ranges.

@@ -6,6 +6,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/partition/workspace"
+	"github.com/kvasirdb/kvasir/internal/core/record"
 )
 
 // runLarge is runBatch for one large program, which stages a redo log at each partition.
@@ -14,11 +15,11 @@ func (t *Transaction) runLarge(programs []*Program, endings []Ending) ([]Ending,
 	if !endings[0].isOpen() {
 		return endings, nil
 	}
-	began, err := t.newVersion()
+	version, err := t.versionOfLargeProgram()
 	if err != nil {
 		return nil, err
 	}
-	cfg := workspace.Config{Rule: t.cfg.Rule, Partitions: t.held(), Version: began, NowMillis: began.Time.Millis(), MaxBytes: t.cfg.MaxBytes}
+	cfg := workspace.Config{Rule: t.cfg.Rule, Partitions: t.held(), Version: version, MaxBytes: t.cfg.MaxBytes}
 	o, logs, err := p.RunLarge(cfg)
 	switch {
 	case err != nil:
@@ -28,24 +29,31 @@ func (t *Transaction) runLarge(programs []*Program, endings []Ending) ([]Ending,
 	case o.Verdict == caspaxos.Blocked || p.Request.ReadOnly:
 		return []Ending{{Outcome: o}}, nil
 	}
-	for renewals := 0; ; renewals++ {
-		if o.Version, err = t.newVersion(); err != nil || !t.hasOldLocks() {
-			break
-		}
-		if renewals == maxRenewals {
-			return nil, ErrSlow
-		}
-		if err := t.logLocks(); err != nil {
-			return nil, err
-		}
-	}
+	o.Version = version
 	for i, log := range logs {
 		if log.Segments > 0 {
 			t.effectAt(cfg.Partitions[i].HeadKey, o.Version).Log = log
 		}
 	}
 	t.noteAtHome(p, o, o.Version)
-	return []Ending{{Outcome: o, IsNoted: true}}, err
+	return []Ending{{Outcome: o, IsNoted: true}}, nil
+}
+
+// versionOfLargeProgram returns the time by which the program finds values expired, and at which its writes stand. With a later version,
+// the feed would show the expiry of a value that the program has replaced.
+func (t *Transaction) versionOfLargeProgram() (record.Version, error) {
+	for renewals := 0; ; renewals++ {
+		version, err := t.newVersion()
+		if err != nil || !t.hasOldLocks() {
+			return version, err
+		}
+		if renewals == maxRenewals {
+			return version, ErrSlow
+		}
+		if err := t.logLocks(); err != nil {
+			return version, err
+		}
+	}
 }
 
 // widen gives a large program the partition of a key that it has lacked. It gets all shards, so that it has to run only once more.

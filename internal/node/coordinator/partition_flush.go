@@ -128,7 +128,8 @@ func (o partitionRound) accept() error {
 	if err == nil {
 		err = o.sendAccept(slices.DeleteFunc(rows, func(e *replicav1.Entry) bool {
 			row, _ := o.rows.carried.Find(e.GetKey())
-			return !all && row.Time() == o.ballot().Time
+			// The lock tells a replica that the other rows come from a large program (rule 26 of the feed).
+			return !all && row.Time() == o.ballot().Time && !partition.IsLock(row.Key)
 		})...)
 	}
 	if err == nil || mutant.On("failed-flush-counts") {

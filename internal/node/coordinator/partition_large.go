@@ -14,6 +14,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/fairqueue"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/mutant"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/partition/workspace"
 	"github.com/kvasirdb/kvasir/internal/core/record"
@@ -37,7 +38,10 @@ type largeProgram struct {
 	// home is the head of the partition that has its attachments. crosses is set if a transaction has locked its partitions instead.
 	home    []byte
 	crosses bool
-	cfg     workspace.Config
+	// firstLock is the version with which a round has locked the partition. No read has been answered by a later time than lastRead.
+	firstLock record.Version
+	lastRead  hlc.Timestamp
+	cfg       workspace.Config
 }
 
 // noteLock notes what a decided round has done to the lock of the partition.
@@ -47,17 +51,47 @@ func (o partitionRound) noteLock() {
 	if h.locked = held; held {
 		h.prunes, o.failed = 0, 0
 	}
-	if rec, _ := lock.Decode(); !held || h.commit != nil && h.commit.Of != rec.Written() {
+	var version record.Version
+	if held {
+		rec, _ := lock.Decode()
+		version = rec.Written()
+	}
+	if h.commit != nil && h.commit.Of != version {
 		h.commit = nil
 	}
-	if i := o.rows.locker; i >= 0 {
-		c := o.changes[i]
+	switch {
+	case o.rows.locker >= 0:
+		c := o.changes[o.rows.locker]
 		c.Sent = c.Sent || !c.ReadOnly // it may take effect although this attempt is answered before
-		h.next = &largeProgram{c, c.Transaction, c.namespace, c.program, c.ReadOnly, p.key, false, workspace.Config{
-			Rule: p.namespace.Partition, Partitions: []workspace.Partition{{HeadKey: p.key, Head: h.rows, NoRoom: o.noRoom()}}, Version: o.versions[i],
-			NowMillis: max(o.c.cfg.Clock.Now(), o.ballot().Time.Millis(), o.found.Clock.Millis()), MaxBytes: p.topology.Settings.CommandBytes(o.c.cfg.MemoryBytes),
-		}}
+		h.claimant = &largeProgram{change: c, request: c.Transaction, namespace: c.namespace, program: c.program, readOnly: c.ReadOnly, home: p.key, firstLock: version}
+	case h.claimant == nil || h.claimant.firstLock == version:
+	case version == o.ballot():
+		h.next, h.claimant = h.claimant, nil
+		h.next.cfg = workspace.Config{
+			Rule: p.namespace.Partition, Partitions: []workspace.Partition{{HeadKey: p.key, Head: h.rows, NoRoom: o.noRoom()}}, Version: version,
+			MaxBytes: p.topology.Settings.CommandBytes(o.c.cfg.MemoryBytes),
+		}
+	default:
+		h.claimant = nil
 	}
+}
+
+// lockToRetake returns partition.Round.Retake. It fails unless the ballot can be the time of the program (rule 7).
+func (o partitionRound) lockToRetake() (record.Version, error) {
+	p := o.head.claimant
+	if p == nil {
+		return record.Version{}, nil
+	}
+	// The clocks keep running, so only their first reading under the lock counts.
+	p.lastRead = cmp.Or(p.lastRead, o.found.Clock)
+	if o.ballot().Time.Millis() >= p.lastRead.Millis() || mutant.On("large-program-before-a-read") {
+		return p.firstLock, nil
+	}
+	if err := o.c.cfg.Clock.CheckAhead(p.lastRead); err != nil {
+		o.head.claimant = nil
+		return record.Version{}, err
+	}
+	return record.Version{}, cmp.Or(advanceClock(&o.run, p.lastRead), errEarlyBallot)
 }
 
 // runLarge runs the program for which the last round has locked the partition, if there is one. The next round commits it, or gives up the
@@ -128,10 +162,6 @@ func (r *proposer) refuseWaiting() {
 func errBusy() error {
 	return kverror.Errorf(codes.ResourceExhausted, kverror.ReasonOverloaded, "the partition is running a large command, script or transaction: try again").
 		With(kverror.DetailBusy, true).RetryIn(50 * time.Millisecond)
-}
-
-func busy(err error) bool {
-	return err != nil && kverror.AsError(err).Details[kverror.DetailBusy] != ""
 }
 
 // maxLockReplyBytes is the largest reply that travels in the lock, and so in each round that rolls the log forward.

@@ -32,10 +32,11 @@ type partitionRegister struct {
 	prunes  int
 	// large is set after replica.LargeHead, until a round succeeds.
 	large bool
-	// locked is set while a large program has the partition. next is one that this proposer has to run, and commit its end.
+	// locked is set while a large program has the partition.
 	locked bool
-	next   *largeProgram
-	commit *partition.Commit
+	// A program of this proposer is first the claimant, whose lock has to be taken again, and then the next one to run. commit is its end.
+	claimant, next *largeProgram
+	commit         *partition.Commit
 	// ran is the request of the last large program. Its verdict is known, so it needs no rows.
 	ran *record.Transaction
 	// holder is the transaction that has locked the partition, or nil. pollAt is when the proposer looks into that next.

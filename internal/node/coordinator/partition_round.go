@@ -161,6 +161,10 @@ func (o partitionRound) propose() (err error) {
 	if err := o.fetchValue(); err != nil {
 		return err
 	}
+	retake, err := o.lockToRetake()
+	if err != nil {
+		return err
+	}
 	defer o.bindPrograms(o)()
 	rows.rowReader = newRowReader(p, o.versions[0].Time-1)
 	if o.found.Base != 0 {
@@ -200,7 +204,7 @@ func (o partitionRound) propose() (err error) {
 		rows.round = &partition.Round{
 			Rule: p.namespace.Partition, HeadKey: p.key, Found: f, Flushed: h.flushed, FlushesAlong: along, LeftOut: leftOut, Rewrite: h.rewrite,
 			Stored: rows.stored, Speculate: rows.speculate, Confirm: rows.confirm, Headers: rows.headers,
-			Check: o.checkExpiry, Index: &h.index, Cache: &o.known.rows, Commit: h.commit, LacksValues: rows.declared.KeysOnly,
+			Check: o.checkExpiry, Index: &h.index, Cache: &o.known.rows, Commit: h.commit, Retake: retake, LacksValues: rows.declared.KeysOnly,
 		}
 		if proposal, err = rows.round.Propose(o.versions, o.asked); err == errStaleRows {
 			o.c.rounds.refusals.WithLabelValues("stale_rows").Inc()

@@ -89,11 +89,11 @@ func (c *keyChange) settles() bool { return c.Verb == caspaxos.Settle && c.Step 
 // fail answers a change that has no outcome.
 func (c *keyChange) fail(err error) {
 	switch {
-	case busy(err) && (c.ReadOnly || c.settles()):
+	case kverror.IsBusy(err) && (c.ReadOnly || c.settles()):
 	case c.Sent && (c.ReadOnly || c.settles()): // for a read, whose client wants to write nothing
 		err = kverror.Errorf(codes.Unavailable, kverror.ReasonReadFailed, "the replicas differ, and too few of them accepted the same record: %s", kverror.AsError(err).Message)
 	case c.Sent:
-		isBusy := busy(err)
+		isBusy := kverror.IsBusy(err)
 		e := kverror.Errorf(codes.Unavailable, kverror.ReasonOutcomeUnknown, "write outcome unknown: a majority has not confirmed it in time; the write may or may not have taken effect")
 		if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 			e.Message += " (last failure: " + kverror.AsError(err).Message + ")"

@@ -220,7 +220,7 @@ func (c *Coordinator) awaitPatiently(r *run, ns *topology.Namespace, key []byte,
 	for pause, began, deadline := 10*time.Millisecond, first, r.deadline; ; pause = min(2*pause, 250*time.Millisecond) {
 		r.deadline = time.Now().Add(min(time.Until(deadline), requestTimeout))
 		d, err := c.await(r, ns, key, change)
-		if busy(err) && time.Since(first) < maxBusyWait {
+		if kverror.IsBusy(err) && time.Since(first) < maxBusyWait {
 			r.extend()
 			pause, began, deadline = 10*time.Millisecond, time.Now(), r.deadline
 		}

@@ -179,7 +179,7 @@ func (r *proposer) handleFailure(err error) {
 	c := r.c
 	e := kverror.AsError(err)
 	switch {
-	case err == errProposalTooLarge, err == errChainBroken, err == errLateBallot:
+	case err == errProposalTooLarge, err == errChainBroken, err == errLateBallot, err == errEarlyBallot:
 		return
 	case kverror.NewerEpoch(err) > 0:
 		err = kverror.Errorf(codes.Unavailable, kverror.ReasonEpochAhead, "this node cannot fetch epoch %s: %s", topology.EpochString(kverror.NewerEpoch(err)), err)

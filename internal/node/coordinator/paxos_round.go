@@ -49,6 +49,9 @@ type paxosRound struct {
 // errLateBallot ends a round whose node has paused before it chose the ballot. The next round begins without the changes that are late.
 var errLateBallot = errors.New("the ballot is later than a change allows")
 
+// errEarlyBallot ends a round whose node has had to advance its clock. No other node has competed, so the next round needs no pause.
+var errEarlyBallot = errors.New("the ballot is earlier than the clock of a replica")
+
 // newRound gives the changes versions, and sets up the prepare phase by the present topology.
 func (r *proposer) newRound(t *topology.Topology, ns *topology.Namespace) (_ *paxosRound, err error) {
 	c := r.c
@@ -74,6 +77,13 @@ func (r *proposer) newRound(t *topology.Topology, ns *topology.Namespace) (_ *pa
 		if tr == nil {
 			tr = change.trace
 		}
+	}
+	if r.register.isLocked() { // the round may write the lock twice
+		ballot, err := c.newVersion(&r.run, time.Time{})
+		if err != nil {
+			return nil, err
+		}
+		o.versions = append(o.versions, ballot)
 	}
 	if slices.ContainsFunc(r.changes, (*keyChange).isLate) {
 		return nil, errLateBallot

@@ -213,7 +213,7 @@ func (tx *crossTransaction) decisionOf(job *crossJob, e twophase.Ending) (decisi
 	switch {
 	case e.Err == twophase.ErrManyPartitions:
 		return decision{}, badRequest("keys", len(job.Heads), twophase.MaxPartitions, "a command, script or transaction can use %d partitions: nothing was written", twophase.MaxPartitions)
-	case busy(e.Err):
+	case kverror.IsBusy(e.Err):
 		return decision{}, errBusy()
 	case tx.isMisnamed(job):
 		return decision{}, kverror.AsError(e.Err)

@@ -35,8 +35,7 @@ func (s *Service) hasExpired(ctx context.Context, o origin, ns *topology.Namespa
 func (s *Service) readUnlocked(ctx context.Context, ns *topology.Namespace, key []byte) (record.Record, error) {
 	for {
 		current, err := s.cfg.Current(ctx, ns, key, kvv1.Fallback_FALLBACK_COMPLETE)
-		isBusy := err != nil && kverror.AsError(err).Details[kverror.DetailBusy] != ""
-		if !isBusy || !chans.Await(ctx, time.After(retryBackoff)) {
+		if !kverror.IsBusy(err) || !chans.Await(ctx, time.After(retryBackoff)) {
 			return current, err
 		}
 	}

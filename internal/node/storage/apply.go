@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -210,6 +211,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 		w.stored, w.looked = record.Version{}, w.Site != 0 && s.latches.at(c.keys[i]).isLatest(c.keys[i], w.Decoded.Version.Time)
 	}
 	changed := make([]bool, len(writes))
+	underLock := slices.ContainsFunc(writes, writesLock)
 	for i := range writes {
 		w := &writes[i]
 		if highest, ok := s.latches.at(c.keys[i]).accept(c.keys[i], w); !ok {
@@ -228,7 +230,7 @@ func (s *Store) apply(c *Commit, set *stripeSet, writes []Write) error {
 			}
 		}
 		was, counts := s.replacedBy(c, c.keys[i], w)
-		err := errors.Join(s.addRows(c, c.keys[i], w), s.traceReplaced(c, c.keys[i], w))
+		err := errors.Join(s.addRows(c, c.keys[i], w), s.traceReplaced(c, c.keys[i], w, underLock))
 		before := c.batch.Count()
 		if err = errors.Join(err, s.addRecord(c, c.keys[i], w)); err != nil {
 			s.forget(c.keys[:i+1])

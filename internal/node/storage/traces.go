@@ -41,9 +41,13 @@ func (l *Log) addTrace(b *pebble.Batch, trace *changelog.Row) error {
 	return b.Set(appendRowKey(nil, l.namespace, trace), trace.AppendContent(nil), nil)
 }
 
-// traceReplaced adds a trace to a commit if a write replaces a value that has expired before it.
+// writesLock reports whether a write is one of the lock of a large program.
+func writesLock(w Write) bool { return w.Decoded.Ledger != nil && partition.IsLock(w.Key) }
+
+// traceReplaced adds a trace to a commit if a write replaces a value that has expired before it. underLock says that the write may be one
+// of a large program, which has found the value at an earlier time.
 // REQUIRES: the latch of key is held, and the write is not in the batch or the caches yet.
-func (s *Store) traceReplaced(c *Commit, key storeKey, w *Write) error {
+func (s *Store) traceReplaced(c *Commit, key storeKey, w *Write, underLock bool) error {
 	l := s.Logs.Of(w.Namespace)
 	if !l.KeepsTraces() || (w.Decoded.Ledger != nil && w.Decoded.ExpiresAt == 0 && partition.IsReserved(w.Key)) || mutant.On("expiry-overwritten-without-trace") {
 		return nil
@@ -64,9 +68,8 @@ func (s *Store) traceReplaced(c *Commit, key storeKey, w *Write) error {
 	// A round may carry a write from before the expiry. But a tombstone with the version of the value comes from a lock that found it expired.
 	written := w.Decoded.Written()
 	foundExpired := written == old.Written() && w.Decoded.Kind == record.Tombstone
-	if written.Latest() < trace.Time && !foundExpired {
-		trace.Doubtful = true
-	}
+	isCarried := written.Latest() < trace.Time && !foundExpired
+	trace.Doubtful = trace.Doubtful || isCarried || (underLock && !mutant.On("trace-ignores-the-lock"))
 	return l.addTrace(c.batch, &trace)
 }
 

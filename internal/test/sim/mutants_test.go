@@ -303,6 +303,8 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"feed-begin", "a log that was trimmed is read like a whole one", "feed", "TestShortLogsAreListed"},
 	{"feed-order", "a list is read before the logs close its time", "feed", "TestWritesDuringAList"},
 	{"expiry-during-a-large-program", "a value expires for a watch although a large program has replaced it in time", "feed", "TestALargeProgramAvertsAnExpiry"},
+	{"trace-ignores-the-lock", "a search believes the trace of a value that a large program has replaced in time", "feed", "TestALargeProgramAvertsAnExpiry"},
+	{"large-program-before-a-read", "a large program finds a value that a reader has found expired", "feed", "TestWatchesAgreeWithALargeProgramOnWhatHasExpired"},
 	{"expiry-not-averted", "a value expires for a watch although a transaction has locked it in time", "feed", "TestATransactionAvertsAnExpiry"},
 	{"expiry-unverified", "a watch believes a single replica that a value has expired", "feed", "TestAStaleReplicaCausesNoExpiry"},
 	{"expiry-without-look-back", "a search for expiries believes the replicas about recent writes", "feed", "TestWritesThatArriveOutOfOrder"},

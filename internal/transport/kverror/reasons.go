@@ -204,3 +204,6 @@ const (
 	// DetailUnreachable has the addresses of the orchestrators that could not be reached, separated by commas.
 	DetailUnreachable = "unreachable"
 )
+
+// IsBusy reports whether an error has DetailBusy.
+func IsBusy(err error) bool { return err != nil && AsError(err).Details[DetailBusy] != "" }

@@ -32,8 +32,9 @@ type world struct {
 	stored map[string][]byte
 	// proposers have what they know of a lock that they have taken.
 	proposers [2]struct {
-		lock   *workspace.Config
-		commit *partition.Commit
+		firstLock record.Version
+		lock      *workspace.Config
+		commit    *partition.Commit
 	}
 	now int
 	// small counts the small programs. sent and answered are of the large one.
@@ -88,14 +89,14 @@ func count(apply func(*caspaxos.Change) (caspaxos.Outcome, bool), padding []byte
 
 // round runs a round for a program, and stores its rows.
 func (w *world) round(proposer int, change caspaxos.Change) caspaxos.Outcome {
-	p, version := &w.proposers[proposer], w.tick()
+	p, version, ballot := &w.proposers[proposer], w.tick(), w.tick()
 	source := func(key []byte) (rec record.Record, _ hlc.Timestamp, _ error) {
 		rec, _ = record.Decode(w.stored[string(key)])
 		return rec, 0, nil
 	}
 	round := partition.Round{
 		Rule: rule, HeadKey: headKey, Found: caspaxos.Found{Record: w.head, Decided: true, MayLock: true},
-		Flushed: w.head.Version.Time, Index: &partition.LedgerIndex{}, Cache: &partition.Cache{}, Commit: p.commit,
+		Flushed: w.head.Version.Time, Index: &partition.LedgerIndex{}, Cache: &partition.Cache{}, Commit: p.commit, Retake: p.firstLock,
 		Stored: source, Speculate: source, Confirm: func() error { return nil }, Check: func(record.Record) error { return nil },
 		Headers: func([][]byte) partition.Source {
 			return func(key []byte) (record.Record, hlc.Timestamp, error) {
@@ -104,7 +105,7 @@ func (w *world) round(proposer int, change caspaxos.Change) caspaxos.Outcome {
 			}
 		},
 	}
-	proposal, err := round.Propose([]record.Version{version}, []caspaxos.Change{change})
+	proposal, err := round.Propose([]record.Version{version, ballot}, []caspaxos.Change{change})
 	if err != nil {
 		panic(err)
 	}
@@ -114,8 +115,12 @@ func (w *world) round(proposer int, change caspaxos.Change) caspaxos.Outcome {
 			w.stored[string(row.Key)] = row.Record
 		}
 	}
+	p.firstLock = record.Version{}
+	lock, held := proposal.Rows.Lock()
 	if proposal.Locker == 0 {
-		p.lock = &workspace.Config{Rule: rule, Partitions: []workspace.Partition{{HeadKey: headKey, Head: proposal.Rows}}, Version: version, MaxBytes: 1 << 30}
+		p.firstLock = version
+	} else if rec, _ := lock.Decode(); held && rec.Written() == ballot {
+		p.lock = &workspace.Config{Rule: rule, Partitions: []workspace.Partition{{HeadKey: headKey, Head: proposal.Rows}}, Version: ballot, MaxBytes: 1 << 30}
 	}
 	return proposal.Outcomes[0]
 }
@@ -205,7 +210,7 @@ func (w world) finish(answered *int) error {
 }
 
 func TestLargeProgramModel(t *testing.T) {
-	const events = 7
+	const events = 8
 	w, answered := world{stored: map[string][]byte{}}, 0
 	if err := cmp.Or(w.askSmall(0), explore(w, events, &answered)); err != nil || answered == 0 {
 		t.Errorf("%d schedules answer the large program: %v", answered, err)

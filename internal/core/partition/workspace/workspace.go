@@ -39,10 +39,8 @@ type Partition struct {
 type Config struct {
 	Rule       partition.Rule
 	Partitions []Partition
-	// Version is that of the lock.
+	// Version is that of the lock. Its time is the one by which values have expired.
 	Version record.Version
-	// NowMillis is the time by which values have expired.
-	NowMillis int64
 	// MaxBytes bounds the memory of the workspace.
 	MaxBytes int
 }
@@ -134,7 +132,7 @@ func (w *Workspace) Apply(c *caspaxos.Change) (o caspaxos.Outcome, ok bool) {
 	} else if found.Record = from.read(c.Key, page && c.Verb == caspaxos.Check); found.Record.Kind != 0 {
 		last.replaces = int32(1 + len(found.Record.Payload))
 	}
-	o, next := found.State(w.cfg.NowMillis).Try(c, w.cfg.Version)
+	o, next := found.State(w.NowMillis()).Try(c, w.cfg.Version)
 	switch {
 	case o.Verdict != caspaxos.Applied:
 		w.Ended = caspaxos.Outcome{Verdict: o.Verdict, Lock: o.Lock, LockedKey: bytes.Clone(o.LockedKey)}
