@@ -181,11 +181,7 @@ func (t *tenant) startClient(name string, rng *rand.Rand, own *site, think think
 	t.clients.Go(func() {
 		defer end()
 		for !t.closed.Load() && !isClosed(t.r.history.violated) {
-			pause := time.Duration(rng.ExpFloat64() * float64(think.usual))
-			if t.isAboutToSwitch(think.hurriesFrom) {
-				pause = time.Duration(rng.Float64() * 2 * float64(think.hurried))
-			}
-			time.Sleep(pause)
+			t.think(rng, think)
 			t.requests.Add(1)
 			at := own
 			if at == nil {
@@ -202,10 +198,35 @@ func (t *tenant) startClient(name string, rng *rand.Rand, own *site, think think
 	})
 }
 
-// isAboutToSwitch reports whether a hold is near. While a node is broken, a namespace may stay in a stage for long. After the last fault
-// the load is steady: a standby cannot take over from clients that outrun its copier at every attempt.
-func (t *tenant) isAboutToSwitch(stage topology.Cutover) bool {
-	return t.namespace().Cutover >= stage && t.r.faults.spareAllNodes() && t.r.faults.endedAt.Load() == nil
+// stagePoll is how often a client that pauses during a cutover looks at its stage. The last stages are much shorter than a usual pause.
+const stagePoll = 10 * time.Millisecond
+
+// think makes the pause between two steps of a client.
+func (t *tenant) think(rng *rand.Rand, think thinkTime) {
+	for left := time.Duration(rng.ExpFloat64() * float64(think.usual)); left > 0; {
+		if t.hurries(think) {
+			time.Sleep(time.Duration(rng.Float64() * 2 * float64(think.hurried)))
+			return
+		}
+		pause := left
+		if t.namespace().Cutover != topology.NoCutover {
+			pause = min(left, stagePoll)
+		}
+		time.Sleep(pause)
+		left -= pause
+	}
+}
+
+// lightLoad is that of a client with small writes which cannot outrun a copier, but leaves no gap as long as the delay of the feed.
+var lightLoad = thinkTime{time.Second, 200 * time.Millisecond, topology.Announced}
+
+// hurries reports whether a hold is near. While a node is broken, a namespace may stay in a stage for long. After the last fault, a standby
+// cannot take over from clients that outrun its copier at every attempt. So only lightLoad continues then, and must not prevent a switch.
+func (t *tenant) hurries(think thinkTime) bool {
+	if t.namespace().Cutover < think.hurriesFrom {
+		return false
+	}
+	return think == lightLoad || (t.r.faults.spareAllNodes() && t.r.faults.endedAt.Load() == nil)
 }
 
 // halt returns when no client has a request under way. None begins until resume is called.

@@ -182,7 +182,7 @@ const publishedKey = "{g3}/published"
 func (t *tenant) startRenamer(rng *rand.Rand) {
 	p := &respProtocol{t: t, namespace: t.name, rng: rng}
 	drafts := 0
-	t.startClient("renamer", rng, nil, thinkTime{time.Second, 100 * time.Millisecond, topology.Announced}, func(at *site) bool {
+	t.startClient("renamer", rng, nil, lightLoad, func(at *site) bool {
 		if !t.namespace().Conditional || !slices.Contains(t.protocols, byRESP) {
 			return true
 		}
