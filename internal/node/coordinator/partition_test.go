@@ -411,6 +411,10 @@ func TestAnOpenHeadFollowsItsNamespace(t *testing.T) {
 
 // interpret runs a program that is one key, or several with spaces between them.
 func interpret(_ context.Context, _ string, program []byte, tx *coordinator.Tx) (caspaxos.Verdict, []byte) {
+	program, isLarge := bytes.CutPrefix(program, []byte("large "))
+	if isLarge && tx.LargeBytes() == 0 {
+		return caspaxos.TooLarge, nil
+	}
 	if keys := bytes.Fields(program); len(keys) > 1 {
 		return putEach(keys, tx)
 	}

@@ -156,6 +156,27 @@ func TestNoChainNearAnExpiry(t *testing.T) {
 	})
 }
 
+// The round that locks the partition is chained, so it hears no clock.
+func TestALargeProgramFindsNoValueThatAReaderFoundExpired(t *testing.T) {
+	withPartitions(t, func(t *testing.T, c *cluster) {
+		const key = "p/row"
+		if _, err := c.nodes[0].coord.Put(t.Context(), &kvv1.PutRequest{Key: []byte(key), Value: []byte("p/old"), TtlMs: 2000}); err != nil {
+			t.Fatal(err)
+		}
+		for range 3 {
+			c.nodes[0].mustAppend(key, "er")
+		}
+		c.nodes[1].offset.Store(200)
+		c.nodes[2].offset.Store(200)
+		time.Sleep(900 * time.Millisecond)
+		c.unheard(func() { time.AfterFunc(950*time.Millisecond, func() { c.nodes[1].wantValue(key, "") }) })
+		last, _, err := c.nodes[0].coord.Run(t.Context(), c.state.Topology.NamespaceByID(1), [][]byte{[]byte(key)}, []byte("large "+key), 1, false)
+		if string(last) != key {
+			t.Errorf("the program has found %q: %v", last, err)
+		}
+	})
+}
+
 func orphanAt(at, base hlc.Timestamp) record.Record { return rowAt(at, "orphan").WithBase(base) }
 
 // A replica keeps the greater version, so repair would never end, and the orphan would outlast the tombstone of its key.
