@@ -1,6 +1,7 @@
 package twophase
 
 import (
+	"math"
 	"slices"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
@@ -15,11 +16,13 @@ func (t *Transaction) runLarge(programs []*Program, endings []Ending) ([]Ending,
 	if !endings[0].isOpen() {
 		return endings, nil
 	}
-	version, err := t.versionOfLargeProgram()
+	began, err := t.versionAfterRecentLocks()
 	if err != nil {
 		return nil, err
 	}
-	cfg := workspace.Config{Rule: t.cfg.Rule, Partitions: t.held(), Version: version, MaxBytes: t.cfg.MaxBytes}
+	cfg := workspace.Config{Rule: t.cfg.Rule, Partitions: t.held(), Version: began, MaxBytes: t.cfg.MaxBytes}
+	firstAverted := int64(math.MaxInt64)
+	cfg.Averts = func(expiresAt int64) { firstAverted = min(firstAverted, expiresAt) }
 	o, logs, err := p.RunLarge(cfg)
 	switch {
 	case err != nil:
@@ -29,7 +32,14 @@ func (t *Transaction) runLarge(programs []*Program, endings []Ending) ([]Ending,
 	case o.Verdict == caspaxos.Blocked || p.Request.ReadOnly:
 		return []Ending{{Outcome: o}}, nil
 	}
-	o.Version = version
+	// The writes stand as late as they can, because an ordered watch reads the logs again from their version on. But they have to precede
+	// the expiries that they avert, and a reader of the feed has to find the locks.
+	if o.Version, err = t.newVersion(); err != nil {
+		return nil, err
+	}
+	if firstAverted <= o.Version.Time.Millis() || t.hasOldLocks() {
+		o.Version = began
+	}
 	for i, log := range logs {
 		if log.Segments > 0 {
 			t.effectAt(cfg.Partitions[i].HeadKey, o.Version).Log = log
@@ -39,9 +49,8 @@ func (t *Transaction) runLarge(programs []*Program, endings []Ending) ([]Ending,
 	return []Ending{{Outcome: o, IsNoted: true}}, nil
 }
 
-// versionOfLargeProgram returns the time by which the program finds values expired, and at which its writes stand. With a later version,
-// the feed would show the expiry of a value that the program has replaced.
-func (t *Transaction) versionOfLargeProgram() (record.Version, error) {
+// versionAfterRecentLocks returns a new version, from which a reader of the feed looks back far enough for all locks (rule 8).
+func (t *Transaction) versionAfterRecentLocks() (record.Version, error) {
 	for renewals := 0; ; renewals++ {
 		version, err := t.newVersion()
 		if err != nil || !t.hasOldLocks() {

@@ -35,7 +35,7 @@ type Partition struct {
 	NoRoom caspaxos.Verdict
 }
 
-// Config is what a workspace needs. All fields are required.
+// Config is what a workspace needs. All fields but Averts are required.
 type Config struct {
 	Rule       partition.Rule
 	Partitions []Partition
@@ -43,6 +43,8 @@ type Config struct {
 	Version record.Version
 	// MaxBytes bounds the memory of the workspace.
 	MaxBytes int
+	// Averts is called with the expiry of each live value that the program replaces or deletes.
+	Averts func(expiresAt int64)
 }
 
 // A segment is what one round applies. It has segmentWrites writes or segmentBytes, or one larger write. It also ends once it replaces rows
@@ -139,6 +141,9 @@ func (w *Workspace) Apply(c *caspaxos.Change) (o caspaxos.Outcome, ok bool) {
 	case c.Verb == caspaxos.Check:
 		o.Version = found.Record.Written()
 	default:
+		if expiresAt := found.Record.ExpiresAt; expiresAt > w.NowMillis() && w.cfg.Averts != nil {
+			w.cfg.Averts(expiresAt)
+		}
 		w.put(c.Key, page, last, next)
 	}
 	return o, w.Ended.Verdict == 0 && w.reader.Err == nil
