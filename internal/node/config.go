@@ -122,6 +122,8 @@ type Seams struct {
 	BootClock func() time.Duration
 	// BatchBytes is the size from which a vnode moves in files instead of batches. Small stores never reach it.
 	BatchBytes int
+	// FillBytesPerSecond replaces MoveBytesPerSecond for vnodes that move here, so that scans alone can be slow.
+	FillBytesPerSecond int
 	// Intercept is peers.Config.Intercept.
 	Intercept func(peers.Send) peers.Send
 	// Backups returns the target of a name.

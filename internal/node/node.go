@@ -4,6 +4,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -407,7 +408,8 @@ func (n *Node) serve(run context.Context, registered bool, objection string) err
 	})
 	n.filler = handoff.NewFiller(handoff.FillerConfig{
 		Self: n.id.Incarnation, Pacer: &n.pacer, Store: n.store, Assignments: n.assignments, Fence: n.fence, Peers: n.peers, Logger: cfg.Logger, Metrics: n.registry,
-		Applied: n.peers.Applied, Changed: n.topologies.Changed, BytesPerSecond: cfg.MoveBytesPerSecond, CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes, Load: n.load, ObserveTimestamp: n.clock.ObserveTimestamp,
+		Applied: n.peers.Applied, Changed: n.topologies.Changed, Load: n.load, ObserveTimestamp: n.clock.ObserveTimestamp,
+		BytesPerSecond: cmp.Or(cfg.Seams.FillBytesPerSecond, cfg.MoveBytesPerSecond), CommitDelay: cfg.MoveCommitDelay, BatchBytes: cfg.Seams.BatchBytes,
 		Now: func() hlc.Timestamp { return hlc.At(n.clock.Now()) }, Log: n.replica.Log,
 		Cores: n.process.Limits.Load().Cores,
 		Verify: func(ctx context.Context, t *topology.Topology, place storage.Place, peer uint64) error {

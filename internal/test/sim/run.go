@@ -139,6 +139,7 @@ func Run(t testing.TB, cfg RunConfig) (*Report, *History) {
 			cfg.configure(n)
 			if cfg.seemsLarge() {
 				n.MoveBytesPerSecond = 64 << 10
+				n.Seams.FillBytesPerSecond = 1 << 20 // the least to which a busy node slows its moves
 			}
 			n.Seams.Intercept = f.messages.intercept
 			r.encrypt(&n.Seams.FS, &n.Seams.ReadKeys)

@@ -146,20 +146,10 @@ const operationsEndWithin = 4 * time.Minute
 
 // await waits until there is no problem any longer, and reports whether that has happened in time. It gives up once an invariant is broken.
 func (r *run) await(problem func() string) bool {
-	moving, lastMoveEnded := 0, time.Now()
 	for began := time.Now(); !isClosed(r.history.violated); time.Sleep(250 * time.Millisecond) {
 		what := problem()
 		if what == "" {
 			return true
-		}
-		if r.cfg.seemsLarge() { // a switch has to wait for the replacement of a dead node, which copies logs at the slow rate of such a run
-			before := moving
-			if moving = movingVnodes(r.home().topology()); moving < before {
-				lastMoveEnded = time.Now()
-			}
-			if moving > 0 && min(time.Since(lastMoveEnded), r.faults.endedFor()) < settleFor {
-				began = time.Now()
-			}
 		}
 		if min(time.Since(began), r.faults.endedFor()) > operationsEndWithin {
 			r.history.violate(invariant.OperationsEnd, "%s after the last fault, %s", operationsEndWithin, what)

@@ -110,13 +110,6 @@ func (r *run) touchByTopology(t *topology.Topology) {
 	}
 }
 
-func hasMoves(t *topology.Topology) bool { return movingVnodes(t) > 0 }
-
-func movingVnodes(t *topology.Topology) (n int) {
-	for _, v := range t.Ring {
-		if v.Moving() >= 0 {
-			n++
-		}
-	}
-	return n
+func hasMoves(t *topology.Topology) bool {
+	return slices.ContainsFunc(t.Ring, func(v topology.Vnode) bool { return v.Moving() >= 0 })
 }
