@@ -26,7 +26,7 @@ func (r *run) convert(rng *rand.Rand) {
 	t := r.tenants.pick(rng, shop, oneOf(rng, shop, cache, scratch))
 	at, before := t.primary.Load(), t.namespace()
 	rule := r.mostlySharded(rng, oneOf(rng, partitionRules...))
-	if !before.Conditional && rng.IntN(3) == 0 {
+	if !before.Conditional && rng.IntN(3) > 0 {
 		rule = "key" // only this copy is made by joins
 	}
 	if before.Conditional && rule == before.Partition.String() {

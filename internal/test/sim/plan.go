@@ -39,6 +39,7 @@ var tracks = []track{
 	{name: "more-cuts", every: 20 * time.Second, fault: onNode((*faults).cut)},
 	{name: "partitions", every: 40 * time.Second, fault: (*faults).partition},
 	{name: "pauses", every: 25 * time.Second, fault: onNode((*faults).pauseNode)},
+	{name: "hit-writes", every: 10 * time.Second, fault: soonOnNode((*faults).hitWrite)},
 	{name: "loss", every: 60 * time.Second, fault: (*faults).loss},
 	{name: "resets", every: 20 * time.Second, fault: (*faults).resets},
 	{name: "messages", every: 15 * time.Second, fault: (*faults).disturbMessages},

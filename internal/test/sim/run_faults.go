@@ -23,6 +23,8 @@ type faults struct {
 	lulls bool
 	// distance is the latency that the run adds between any two hosts.
 	distance time.Duration
+	// httpWrites offers the address of each node to which a write of HTTP has just been sent.
+	httpWrites chan string
 	// endedAt is when all faults had ended, or nil.
 	endedAt atomic.Pointer[time.Time]
 	mu      struct {
@@ -46,7 +48,7 @@ type faults struct {
 }
 
 func newFaults(r *run) *faults {
-	f := &faults{r: r, lulls: r.cfg.hasLulls(), distance: r.cfg.distance()}
+	f := &faults{r: r, lulls: r.cfg.hasLulls(), distance: r.cfg.distance(), httpWrites: make(chan string)}
 	f.mu.busy, f.mu.ended, f.mu.slow = map[string]bool{}, map[string]bool{}, map[string]time.Duration{}
 	f.mu.links, f.mu.held = map[[2]string]time.Duration{}, map[string]time.Time{}
 	f.messages.rng = rand.New(rand.NewPCG(r.cfg.Seed, 0x3e55))

@@ -141,6 +141,9 @@ func (p *httpProtocol) send(at *site, method, path string, query url.Values, bod
 		if body == "" {
 			request.Body = nil
 		}
+		if method != http.MethodGet && at == p.t.r.home() {
+			request = p.t.r.faults.exposeWrite(request)
+		}
 		response, err := web.Do(request)
 		if err != nil {
 			replied <- httpReply{err: err}
