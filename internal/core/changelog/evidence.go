@@ -23,7 +23,7 @@ type verdict uint8
 
 const (
 	proven verdict = iota
-	// presumed: the key has no record. Either the round has failed, or its record has died and was collected (rule 17).
+	// presumed: the key has no record. Either the round has failed, or its record was collected or cleared (rule 17).
 	presumed
 	// refuted: the write has not taken effect through this row.
 	refuted
@@ -49,6 +49,8 @@ type Evidence struct {
 	Through hlc.Timestamp
 	// Current is what a quorum holds, or nil if that was not read. Its kind is 0 if there is no record.
 	Current *record.Record
+	// Cleared is when range tombstones last covered the key, or 0. It is read after Current.
+	Cleared hlc.Timestamp
 	// Complete says that there are no more rows that could matter.
 	Complete bool
 	// NowMillis is the time that decides what has expired.
@@ -113,7 +115,7 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 	if count == 0 && e.Through == 0 {
 		return nil, true
 	}
-	// absentAt, unless it is 0, is when what took effect next has found no record. If there was one, it was dead and was collected.
+	// absentAt, unless it is 0, is when what took effect next has found no record. If there was one, it was collected or cleared.
 	known, end, absentAt := verdicts{}, e.anchor(count)+1, hlc.Timestamp(0)
 	if end == 0 {
 		if e.Current == nil || !e.Complete || e.waitsFor(NewRow(0, nil, *e.Current, nil).Lock) {
@@ -128,10 +130,14 @@ func (e *Evidence) Decided() (effects []Effect, enough bool) {
 	for i, r := range slices.Backward(e.Rows[:end]) {
 		writes, after := r.Writes()
 		took := known.of(dotOf(r.Record.Version))
-		if r.OnMajority() || mutant.On("feed-agree") {
+		switch {
+		case r.OnMajority() || mutant.On("feed-agree"):
 			took = proven
-		} else if r.collectableAt(absentAt) {
-			took = min(took, presumed)
+		case took != refuted || absentAt == 0:
+		case r.collectableAt(absentAt) || r.Time < e.Cleared && !mutant.On("feed-forgets-clearings"):
+			took = presumed
+		case e.Current == nil: // so Cleared is not known
+			return nil, false
 		}
 		for _, w := range slices.Backward(writes) {
 			// A write that took effect proves those before it. The time of one that was found proves nothing of its expiry.

@@ -10,6 +10,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/metamorphic"
+	"github.com/kvasirdb/kvasir/internal/core/partition"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
 )
 
@@ -36,6 +37,14 @@ type doubt struct {
 func (r *reader) resolveByRead(ctx context.Context, doubts []*doubt, partial bool) (effects []changelog.Effect, _ error) {
 	if err := each(ctx, slices.Values(doubts), func(ctx context.Context, d *doubt) error { return r.readCurrent(ctx, d, partial) }); err != nil {
 		return nil, err
+	}
+	if err := r.readClearings(ctx, doubts); err != nil {
+		return nil, err
+	}
+	for _, d := range doubts {
+		if err := r.reconsider(d, d.evidence.UpTo); err != nil {
+			return nil, err
+		}
 	}
 	if err := each(ctx, slices.Values(groupUnresolved(doubts)), r.readLaterRows); err != nil {
 		return nil, err
@@ -65,7 +74,29 @@ func (r *reader) readCurrent(ctx context.Context, d *doubt, partial bool) error 
 	if current.Kind == 0 {
 		d.until = r.now()
 	}
-	return r.reconsider(d, e.UpTo)
+	return nil
+}
+
+// readClearings adds the range tombstones of their partitions to the evidence of some keys. These delete records without a row of their keys.
+func (r *reader) readClearings(ctx context.Context, doubts []*doubt) error {
+	if !r.namespace.IsKeyspace() {
+		return nil
+	}
+	byHead := map[string]partition.RangeTombstones{}
+	for _, d := range doubts {
+		head := r.namespace.RegisterOf(d.key)
+		tombstones, isRead := byHead[string(head)]
+		if !isRead {
+			current, err := r.current(ctx, partition.TombstonesKey(head))
+			if err != nil {
+				return err
+			}
+			tombstones = partition.DecodeRangeTombstones(current.Payload)
+			byHead[string(head)] = tombstones
+		}
+		d.evidence.Cleared = tombstones.At(d.key)
+	}
+	return nil
 }
 
 // reconsider evaluates a key whose evidence has all rows up to a time.

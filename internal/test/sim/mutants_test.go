@@ -310,6 +310,7 @@ var testedMutants = []struct{ name, what, pkg, test string }{
 	{"expiry-without-look-back", "a search for expiries believes the replicas about recent writes", "feed", "TestWritesThatArriveOutOfOrder"},
 	{"feed-times-alone", "a decided round proves another one of the same timestamp", "feed", "TestRoundsOfOneTimestamp"},
 	{"feed-passes-locks", "a watermark passes a transaction that has locked a key", "changelog", "TestDecided"},
+	{"feed-forgets-clearings", "a write counts as failed because a flush has removed its record", "feed", "TestAFlushRefutesNoWrite"},
 	{"feed-presumes-alone", "a write counts as collected although another key shows that its round has failed", "partition", "TestFeedModel"},
 	{"rows-before-head", "rows count that were read before the head was found", "coordinator", "TestRowsAreReadAfterTheHead"},
 	{"rows-above-head", "rows of a later round are mixed with those of the head", "coordinator", "TestRowsOfLaterRoundsAreNotMixedIn"},

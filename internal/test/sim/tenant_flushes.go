@@ -29,7 +29,7 @@ func (t *tenant) startFlusher(rng *rand.Rand) {
 	t.startClient("flusher", rng, nil, thinkTime{5 * time.Second, time.Second, topology.Announced}, func(at *site) bool {
 		if isFilled = !isFilled; isFilled {
 			fills++
-			t.fill(at, oneOf(rng, 3, maxBulkKeys, maxBulkKeys), keyOf, func() string { return fmt.Sprint("fill ", fills) })
+			t.fill(at, oneOf(rng, 3, maxBulkKeys, maxBulkKeys), keyOf, func() string { return fmt.Sprint("fill", fills) })
 			return true
 		}
 		defer t.r.timeline.begin(Flushes)()
