@@ -171,11 +171,12 @@ func (c *shardChoice) choose(best uint32, n int) uint32 {
 }
 
 // ShardProposers returns Proposers for each shard of a namespace. The result is shared, and must not be changed.
-// REQUIRES: the namespace is sharded, and one of t's.
+// REQUIRES: the namespace is sharded.
 func (t *Topology) ShardProposers(ns *Namespace) [][]quorum.Slot {
 	known, ok := t.shardProposers.Load(ns.ID)
 	if !ok {
-		known, _ = t.shardProposers.LoadOrStore(ns.ID, t.spreadProposers(ns))
+		current := cmp.Or(t.NamespaceByID(ns.ID), ns) // a request may have an earlier one
+		known, _ = t.shardProposers.LoadOrStore(ns.ID, t.spreadProposers(current))
 	}
 	return known.([][]quorum.Slot)
 }

@@ -116,3 +116,21 @@ func TestShardsAreOnePartitionOnTheWire(t *testing.T) {
 		}
 	})
 }
+
+// A request may still have a namespace whose N has changed since. After a decrease, the ring may be narrower than that N.
+func TestProposersOfAnEarlierNamespace(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		top, ns := withSharded(t, known(t, bare(5, 8)), 3, 2)
+		key, earlier := []byte("k"), *ns
+		earlier.N = rapid.IntRange(1, quorum.MaxN).Draw(t, "earlier n")
+		if rapid.Bool().Draw(t, "unsharded") {
+			earlier.ShardVnodes = ""
+		}
+		if got := top.Proposers(&earlier, key); len(got) == 0 || len(got) > top.Width() {
+			t.Fatalf("the request gets the proposers %v in a ring with %d slots", got, top.Width())
+		}
+		if got := top.Proposers(ns, key); len(got) != ns.N {
+			t.Fatalf("a later request gets the proposers %v, want %d", got, ns.N)
+		}
+	})
+}

@@ -293,9 +293,12 @@ func (t *Topology) VnodeOf(ns *Namespace, key []byte) uint32 {
 
 // Slots returns the slots that a namespace of n replicas uses of a vnode. The
 // result is shared and must not be changed.
-// REQUIRES: t.Formed(), and n is the N of one of t's namespaces.
+// It has fewer than n slots if the namespace is from an earlier topology with a wider ring.
+// REQUIRES: t.Formed().
 func (t *Topology) Slots(vnode uint32, n int) []quorum.Slot {
-	return t.Ring[vnode].quorum[:n:n]
+	slots := t.Ring[vnode].quorum
+	n = min(n, len(slots))
+	return slots[:n:n]
 }
 
 // Owns reports whether a node holds a vnode's records of a namespace with n replicas, as the

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/kvasirdb/kvasir/internal/core/assert"
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/mutant"
@@ -36,6 +37,10 @@ type preparePhase struct {
 // newPreparePhase sets up the phase by one topology. The zero ballot asks for no promise. now is the time at which expiry is evaluated,
 // and the nodes' clocks advance to it.
 func (c *Coordinator) newPreparePhase(r *run, t *topology.Topology, ns *topology.Namespace, key []byte, ballot record.Version, now hlc.Timestamp, tr *trace) (*preparePhase, error) {
+	if assert.On {
+		own := t.NamespaceByID(ns.ID)
+		assert.That(own == nil || own.N == ns.N, "a majority is one of the epoch's replicas", ns.Name, ns.N, t.Epoch)
+	}
 	v := t.VnodeOf(ns, key)
 	p := &preparePhase{need: quorum.Majority.Need(ns.N), wantsValue: true, replicaQuery: replicaQuery{
 		c: c, run: r, topology: t, namespace: ns, vnode: v, key: key, slots: t.Slots(v, ns.N), trace: tr, ballot: ballot, now: max(now, ballot.Time),
