@@ -58,6 +58,8 @@ type linear struct {
 		acknowledged map[string]uint64
 		// writes are those that were acknowledged.
 		writes []acknowledged
+		// failedHolds has the key of each write of a hold that was not acknowledged.
+		failedHolds []string
 		// reported has the values that reports have returned, by key.
 		reported map[string][]string
 	}

@@ -234,7 +234,7 @@ func (ws *watchers) last(c *client.Client, l *linear) {
 		consumer.check(writes)
 	}
 	for _, consumer := range ws.consumers {
-		ws.checkExpiries(consumer)
+		ws.checkExpiries(consumer, func(w client.Change) bool { return l.mayHaveFailed(w, writes) })
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvasirdb/kvasir/client"
 	"github.com/kvasirdb/kvasir/internal/client/clientopt"
+	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/test/invariant"
 )
@@ -40,11 +41,11 @@ func (l *linear) placeHolds(rng *rand.Rand, holder int) {
 		}
 		fate := oneOf(rng, nil, nil, h.put, h.put, h.delete, h.prolong, h.take)
 		at := time.Now().Add(h.ttl + time.Duration(rng.IntN(oneOf(rng, 60, 2000))-40)*time.Millisecond)
-		l.writeHold(c, h.put)
+		l.writeHold(c, h.key, h.put)
 		fates.Go(func() {
 			for fate != nil && !l.stop.Load() {
 				if !time.Now().Before(at) {
-					l.writeHold(c, fate)
+					l.writeHold(c, h.key, fate)
 					return
 				}
 				time.Sleep(min(time.Until(at), time.Second))
@@ -54,12 +55,27 @@ func (l *linear) placeHolds(rng *rand.Rand, holder int) {
 	}
 }
 
-func (l *linear) writeHold(c *client.Client, write func(context.Context, *client.Client) error) {
+func (l *linear) writeHold(c *client.Client, key []byte, write func(context.Context, *client.Client) error) {
 	ctx, cancel := context.WithTimeout(context.Background(), opTimeout)
 	defer cancel()
 	if write(ctx, c) == nil {
 		l.count("write of a hold")
+		return
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.failedHolds = append(l.mu.failedHolds, string(key))
+}
+
+// mayHaveFailed reports whether a write can be one that no client knows to have succeeded.
+func (l *linear) mayHaveFailed(w client.Change, writes []acknowledged) bool {
+	key := string(w.Key)
+	if !strings.HasPrefix(key, holdPrefix) {
+		return !slices.ContainsFunc(writes, func(a acknowledged) bool { return a.Key == key && a.version == w.Version })
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Contains(l.mu.failedHolds, key)
 }
 
 // hold is a key that expires. Its receipt is in another partition.
@@ -107,6 +123,17 @@ type toldExpiries struct {
 type toldWrite struct {
 	client.Change
 	listed bool
+	toldAt time.Time
+}
+
+// wasCollectable reports whether the record of a write had been dead for long when the write was told. The watch has then presumed that the
+// write has taken effect, while one that has read it earlier may have known better (rule 17 of the feed).
+func (w toldWrite) wasCollectable() bool {
+	died := w.ExpiresAt
+	if w.Kind == client.Deleted {
+		died = time.UnixMilli(hlc.Timestamp(w.Timestamp).Millis())
+	}
+	return !died.IsZero() && w.toldAt.Sub(died) >= changelog.MinDeadAge
 }
 
 type expiringValue struct {
@@ -131,7 +158,7 @@ func (t *toldExpiries) note(c client.Change, mark uint64, listed bool) {
 		if string(c.Value) != taken {
 			c.Value = nil
 		}
-		t.writes[string(c.Key)] = append(t.writes[string(c.Key)], toldWrite{c, listed})
+		t.writes[string(c.Key)] = append(t.writes[string(c.Key)], toldWrite{c, listed, time.Now()})
 	case c.Kind == client.Expired:
 		if _, known := t.expired[expiringValueOf(c)]; !known {
 			t.expired[expiringValueOf(c)] = mark
@@ -140,7 +167,7 @@ func (t *toldExpiries) note(c client.Change, mark uint64, listed bool) {
 }
 
 // checkExpiries compares the expiries of a consumer with the writes that the ordered one of its namespace was told.
-func (ws *watchers) checkExpiries(c *consumer) {
+func (ws *watchers) checkExpiries(c *consumer, mayHaveFailed func(client.Change) bool) {
 	if c.expiries == nil {
 		return
 	}
@@ -152,8 +179,12 @@ func (ws *watchers) checkExpiries(c *consumer) {
 		defer ordered.mu.Unlock()
 	}
 	skipped := slices.Concat(c.skipped, ordered.skipped)
+	isPresumed := func(w toldWrite) bool {
+		return c.namespace == linearSpace && !w.listed && w.wasCollectable() && !c.wasTold(w.Change) && mayHaveFailed(w.Change)
+	}
 	for _, key := range slices.Sorted(maps.Keys(ordered.expiries.writes)) {
 		writes := ordered.expiries.writes[key]
+		presumed := slices.DeleteFunc(slices.Clone(writes), func(w toldWrite) bool { return !isPresumed(w) })
 		for _, w := range writes {
 			expires := uint64(hlc.At(w.ExpiresAt.UnixMilli()))
 			if w.ExpiresAt.IsZero() || expires > min(c.mark, ordered.mark) {
@@ -164,6 +195,7 @@ func (ws *watchers) checkExpiries(c *consumer) {
 			unseen := slices.ContainsFunc(skipped, func(s [2]uint64) bool { return s[0] < expires && s[1] > w.Timestamp })
 			switch {
 			case !certain:
+			case slices.ContainsFunc(presumed, func(p toldWrite) bool { return p.Timestamp >= w.Timestamp && p.Timestamp < expires }):
 			case replaced && told && c.expiries.isReplacedLate(w, expires):
 			case replaced && told:
 				c.r.history.violate(invariant.ExpiryMissesNothing, "%s was told that version %s of %s has expired at %s, but it was replaced in time", c, w.Version, key, w.ExpiresAt)
