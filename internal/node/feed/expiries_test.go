@@ -356,6 +356,27 @@ func TestNoFalseExpiryBeyondTheLogs(t *testing.T) {
 	})
 }
 
+// The logs reach back to the expiry, but not to the deletion that one replica has missed.
+func TestNoFalseExpiryAtTheBeginningOfTheLogs(t *testing.T) {
+	run(t, ordinary, func(c *cluster) {
+		c.putFor(20*time.Second, "k")
+		token := c.expiriesToken()
+		c.cut(3)
+		c.put("k", "")
+		time.Sleep(20 * time.Second)
+		c.cut()
+		c.put("k", "2")
+		time.Sleep(25 * time.Second)
+		for _, n := range c.nodes {
+			c.must(n.store.Logs.Of(1).Trim(hlc.At(time.Now().Add(-35 * time.Second).UnixMilli())))
+		}
+		c.cut(2)
+		if told := c.told(&kvv1.WatchRequest{Expiries: true, Token: token, FromStart: true}); told != "[ k=2 ]" {
+			c.Errorf("told %q", told)
+		}
+	})
+}
+
 // The verification reads the log from the write on. The logs that answer begin at different times, and the third one might begin earlier.
 func TestAnExpiryIsVerifiedWithUnequalLogs(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {

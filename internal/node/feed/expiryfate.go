@@ -52,6 +52,9 @@ func (s *Service) logShowsExpiry(ctx context.Context, o origin, ns *topology.Nam
 	if after >= e.time() {
 		return false, &gapError{begins: after, needed: e.time()}
 	}
+	if e.optional && after >= e.version.Time { // the value may have been replaced before the logs begin
+		return false, err
+	}
 	// A round that has failed leaves its record on a minority, and no change.
 	failed := ns.Conditional && !fate.shown && after < e.version.Time
 	return !fate.isCancelled() && !failed, err

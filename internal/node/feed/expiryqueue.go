@@ -48,6 +48,8 @@ type expiry struct {
 	byMembers bool
 	// doubtful says that the value may never have been the record of its key, or may have been replaced in time (rule 24).
 	doubtful bool
+	// optional says that a list has passed it, so it is delivered only if it is certain.
+	optional bool
 	// votes are the slots in which a search has found it.
 	votes quorum.Set
 	// index is its place in the heap, and next another expiry of the same key.
