@@ -334,17 +334,24 @@ func TestExpiriesDuringAnUpgrade(t *testing.T) {
 	})
 }
 
+// missDeletion leaves node 3 with the trace of a value of k that was deleted in time. The deletion is then 45 s old, and the expiry 27 s.
+// It returns a token from before both.
+func (c *cluster) missDeletion() []byte {
+	c.putFor(20*time.Second, "k")
+	token := c.expiriesToken()
+	c.cut(3)
+	c.put("k", "")
+	time.Sleep(20 * time.Second)
+	c.cut()
+	c.put("k", "2")
+	time.Sleep(25 * time.Second)
+	return token
+}
+
 // Only the replica that has missed the deletion still has its log.
 func TestNoFalseExpiryBeyondTheLogs(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
-		c.putFor(20*time.Second, "k")
-		token := c.expiriesToken()
-		c.cut(3)
-		c.put("k", "")
-		time.Sleep(20 * time.Second)
-		c.cut()
-		c.put("k", "2")
-		time.Sleep(25 * time.Second)
+		token := c.missDeletion()
 		for _, id := range []uint64{1, 2} {
 			c.must(c.nodes[id].store.Logs.Of(1).Trim(hlc.At(time.Now().Add(-10 * time.Second).UnixMilli())))
 		}
@@ -359,14 +366,7 @@ func TestNoFalseExpiryBeyondTheLogs(t *testing.T) {
 // The logs reach back to the expiry, but not to the deletion that one replica has missed.
 func TestNoFalseExpiryAtTheBeginningOfTheLogs(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
-		c.putFor(20*time.Second, "k")
-		token := c.expiriesToken()
-		c.cut(3)
-		c.put("k", "")
-		time.Sleep(20 * time.Second)
-		c.cut()
-		c.put("k", "2")
-		time.Sleep(25 * time.Second)
+		token := c.missDeletion()
 		for _, n := range c.nodes {
 			c.must(n.store.Logs.Of(1).Trim(hlc.At(time.Now().Add(-35 * time.Second).UnixMilli())))
 		}
