@@ -60,7 +60,7 @@ type Row struct {
 	Note []byte
 	// Trace says that the row is no write: see NewTrace. Doubtful and ByMembers are set only with it.
 	Trace bool
-	// Doubtful says that a trace does not count as a vote of the log that has it.
+	// Doubtful says that a trace does not count as a vote of the log that has it. A copy has the votes of its originals in Slots.
 	Doubtful bool
 	// ByMembers says that the value ends with its last member, and not by an expiry of its key.
 	ByMembers bool
@@ -74,6 +74,14 @@ func NewTrace(vnode uint32, key []byte, rec record.Record) Row {
 		Record:   record.Record{Kind: record.Value, Version: rec.Written(), ExpiresAt: rec.ExpiresAt},
 		Doubtful: rec.Locked(), // its transaction may have committed long ago
 	}
+}
+
+// Votes returns the slots that had the value of a trace until its expiry, if the log of some slot has the trace.
+func (r *Row) Votes(slot int) uint16 {
+	if r.Doubtful {
+		return r.Slots
+	}
+	return 1 << slot
 }
 
 // IsTrace reports whether the content of a row is that of a trace.

@@ -242,10 +242,9 @@ func (w *watch) verifyExpiries() error {
 	}
 	err = w.await(func(ctx context.Context) error {
 		return each(ctx, maps.Values(w.doubtful), func(ctx context.Context, e *expiry) error {
-			e.optional = e.time() < w.firstPromised()
 			expired, err := w.hasExpired(ctx, w.origin, ns, e, w.expiries.seen)
 			e.doubtful = !expired
-			if _, lacking := errors.AsType[*gapError](err); lacking && e.optional {
+			if _, lacking := errors.AsType[*gapError](err); lacking && e.time() < w.firstPromised() {
 				return nil
 			}
 			return err

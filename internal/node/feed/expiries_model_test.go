@@ -6,7 +6,7 @@ import (
 )
 
 // This model explores rules 23 and 24 for one key with three replicas, in every order of events. A value is written, and may be deleted in
-// time. After its expiry it may be overwritten, repaired and collected, while a search reads any majority.
+// time. After its expiry it may be overwritten, repaired, collected and moved, while a search reads any majority.
 
 // The records of the model, in the order of their versions.
 const (
@@ -18,20 +18,33 @@ const (
 
 type searchModel struct {
 	stored [3]uint8
-	// traced, votes and asked have a bit for each replica. reads counts the reads of each one.
-	traced, votes, asked uint8
-	reads                [3]uint8
-	deleted, certified   bool
+	// traced has the votes in the trace of each replica, and reads counts its reads. Votes and asked have a bit for each replica.
+	traced, reads            [3]uint8
+	votes, asked             uint8
+	deleted, certified, lost bool
 }
 
 // searchRules are the rules, or a weaker form of them.
-type searchRules struct{ noTraceOfOverwritten, noTraceOfCollected, tracesFirst, believesOne, asksOne bool }
+type searchRules struct{ noTraceOfOverwritten, noTraceOfCollected, tracesFirst, believesOne, asksOne, copiesVote bool }
 
 func (m searchModel) store(replica int, rec uint8, rules searchRules) searchModel {
 	if m.stored[replica] == expiring && rec == overwritten && !rules.noTraceOfOverwritten {
-		m.traced |= 1 << replica
+		m.traced[replica] |= 1 << replica
 	}
 	m.stored[replica] = max(m.stored[replica], rec)
+	return m
+}
+
+// rebuild replaces a lost replica by a copy of the two others. A search has to read it again.
+func (m searchModel) rebuild(replica int, rules searchRules) searchModel {
+	a, b := (replica+1)%3, (replica+2)%3
+	m.stored[replica] = max(m.stored[a], m.stored[b])
+	m.traced[replica] = m.traced[a] | m.traced[b]
+	if rules.copiesVote && m.traced[replica] != 0 {
+		m.traced[replica] = 1 << replica
+	}
+	m.reads[replica] = 0
+	m.lost = true
 	return m
 }
 
@@ -43,7 +56,7 @@ func (m searchModel) successors(rules searchRules) (next []searchModel) {
 	}
 	for i, rec := range m.stored {
 		bit := uint8(1) << i
-		next = append(next, m.store(i, overwritten, rules))
+		next = append(next, m.store(i, overwritten, rules), m.rebuild(i, rules))
 		for _, other := range m.stored {
 			if !m.certified || other == overwritten { // a repair does not bring back what was collected
 				next = append(next, m.store(i, other, rules))
@@ -53,7 +66,7 @@ func (m searchModel) successors(rules searchRules) (next []searchModel) {
 			collected := m
 			collected.stored[i] = noRecord
 			if rec == expiring && !rules.noTraceOfCollected {
-				collected.traced |= bit
+				collected.traced[i] |= bit
 			}
 			next = append(next, collected)
 		}
@@ -61,7 +74,7 @@ func (m searchModel) successors(rules searchRules) (next []searchModel) {
 			read := m
 			read.reads[i]++
 			if ofTraces := (read.reads[i] == 2) != rules.tracesFirst; ofTraces {
-				read.votes |= m.traced & bit
+				read.votes |= m.traced[i]
 			} else if rec == expiring {
 				read.votes |= bit
 			}
@@ -71,12 +84,12 @@ func (m searchModel) successors(rules searchRules) (next []searchModel) {
 	return next
 }
 
-// wrong returns what a complete search has got wrong, or "". A value with too few votes is verified, which gives the true answer.
+// wrong returns what a complete search has got wrong, or "". A value with too few votes is verified, which gives the true answer or a list.
 func (m searchModel) wrong(rules searchRules) string {
 	votes := bits.OnesCount8(m.votes)
 	switch {
 	case int(m.reads[0]+m.reads[1]+m.reads[2]) < 2*bits.OnesCount8(m.asked):
-	case !m.deleted && votes == 0:
+	case !m.deleted && votes == 0 && !m.lost: // the lost replica may have been the only one with both the value and its successor
 		return "missed"
 	case m.deleted && (votes >= 2 || (votes == 1 && rules.believesOne)):
 		return "false"
@@ -124,6 +137,7 @@ func TestSearchModel(t *testing.T) {
 		{noTraceOfCollected: true}:   "missed",
 		{tracesFirst: true}:          "missed",
 		{asksOne: true}:              "missed",
+		{copiesVote: true}:           "false",
 		{believesOne: true}:          "false",
 	} {
 		got, states := exploreSearch(rules)

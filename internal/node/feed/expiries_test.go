@@ -377,7 +377,64 @@ func TestNoFalseExpiryAtTheBeginningOfTheLogs(t *testing.T) {
 	})
 }
 
+// missOldWrite lets a node miss the value of a key, or its deletion. Then the value expires, the key is written again, and the logs
+// lose the write that was missed. They still reach back to the token that it returns.
+func (c *cluster) missOldWrite(stale uint64, deletion bool) []byte {
+	if !deletion {
+		c.cut(stale)
+	}
+	c.putFor(50*time.Second, "{a}k")
+	time.Sleep(time.Second)
+	if deletion {
+		c.cut(stale)
+		c.put("{a}k", "")
+	}
+	time.Sleep(40 * time.Second)
+	c.cut()
+	token := c.expiriesToken()
+	time.Sleep(10 * time.Second)
+	c.put("{a}k", "2")
+	time.Sleep(settle)
+	for _, n := range c.nodes {
+		c.must(n.store.Logs.Of(1).Trim(hlc.At(time.Now().Add(-35 * time.Second).UnixMilli())))
+	}
+	return token
+}
+
+// The watch cannot tell a replica that has missed a deletion from the only one in reach that has got the value.
+func TestAListReplacesAnExpiryThatOneReplicaClaims(t *testing.T) {
+	for _, deletion := range []bool{true, false} {
+		for _, copied := range []bool{false, true} {
+			run(t, ordinary, func(c *cluster) {
+				token := c.missOldWrite(3, deletion)
+				if copied {
+					c.cut(1)
+					c.replace(0, 4)
+				}
+				c.cut(2)
+				told := c.told(&kvv1.WatchRequest{Expiries: true, Token: token})
+				if strings.Contains(told, "expired") || !strings.HasSuffix(told, "[ {a}k=2 ]") {
+					c.Errorf("deletion %t, copied %t: told %q", deletion, copied, told)
+				}
+			})
+		}
+	}
+}
+
+// The search asks only two replicas, and so one of these cases gives it a single vote.
+func TestAllReplicasConfirmAnExpiryWhoseWriteHasLeftTheLogs(t *testing.T) {
+	for stale := range uint64(3) {
+		eachKind(t, func(c *cluster) {
+			told := c.told(&kvv1.WatchRequest{Expiries: true, Token: c.missOldWrite(stale+1, false)})
+			if strings.TrimPrefix(told, "{a}k=1(late) ") != "{a}k expired {a}k=2" { // a round may complete the value on the stale replica
+				c.Errorf("node %d is stale: told %q", stale+1, told)
+			}
+		})
+	}
+}
+
 // The verification reads the log from the write on. The logs that answer begin at different times, and the third one might begin earlier.
+// The watch does not wait for that one. The expiry has one vote, and the logs lack its write, so a list takes its place.
 func TestAnExpiryIsVerifiedWithUnequalLogs(t *testing.T) {
 	run(t, ordinary, func(c *cluster) {
 		c.cut(3)
@@ -389,7 +446,7 @@ func TestAnExpiryIsVerifiedWithUnequalLogs(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		c.put("k", "2")
 		c.cut(1)
-		c.resume(token).want(settle, "k expired k=2")
+		c.resume(token).want(settle, "[ k=2 ] k=2")
 	})
 }
 

@@ -1,11 +1,13 @@
 package feed
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
+	"github.com/kvasirdb/kvasir/internal/core/quorum"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/sys/chans"
@@ -44,20 +46,50 @@ func (s *Service) readUnlocked(ctx context.Context, ns *topology.Namespace, key 
 // logShowsExpiry is hasExpired for a key that has been written or collected since the expiry. It returns a gapError if the logs cannot tell.
 // The key was read at a time, by which no program had its partition.
 func (s *Service) logShowsExpiry(ctx context.Context, o origin, ns *topology.Namespace, e *expiry, closed, read hlc.Timestamp) (bool, error) {
-	keys := selection{start: []byte(e.key), end: []byte(e.key + "\x00")}
-	span := logSpan{origin: o, keys: keys, after: min(e.version.Time, e.time()) - 1, needed: e.time() - 1, until: max(closed, e.time())}
+	span := logSpan{origin: o, keys: selectionOfKey(e.key), after: min(e.version.Time, e.time()) - 1, needed: e.time() - 1, until: max(closed, e.time())}
 	fate := expiryFate{of: e, locks: lockedTimes{rule: ns.Partition}}
 	span.goesOn = func(t hlc.Timestamp) bool { return t < read && fate.awaitsProgram() }
 	after, err := s.readLog(ctx, ns, span, fate.see)
 	if after >= e.time() {
 		return false, &gapError{begins: after, needed: e.time()}
 	}
-	if e.optional && after >= e.version.Time { // the value may have been replaced before the logs begin
+	switch {
+	case err != nil || fate.isCancelled():
 		return false, err
+	case ns.Conditional && fate.shown:
+		return true, nil
+	case after < e.version.Time: // a round that has failed leaves its record on a minority, and no change
+		return !ns.Conditional, nil
+	case e.confirmed || s.hasMajority(ctx, o, e):
+		return true, nil
 	}
-	// A round that has failed leaves its record on a minority, and no change.
-	failed := ns.Conditional && !fate.shown && after < e.version.Time
-	return !fate.isCancelled() && !failed, err
+	// The value may have been replaced before the logs begin.
+	return false, cmp.Or(ctx.Err(), error(&gapError{begins: after, needed: e.version.Time}))
+}
+
+// hasMajority reports whether a majority of the replicas had a value until its expiry, by a search of its key on all of them.
+func (s *Service) hasMajority(ctx context.Context, o origin, e *expiry) bool {
+	t, ns, err := s.logOf(o)
+	if err != nil {
+		return false
+	}
+	poll := &search{Service: s, origin: o, keys: selectionOfKey(e.key), position: hlc.Max, newest: hlc.Max, found: newExpiryQueue(e.deadline, s.expiryRoom)}
+	poll.found.limit = deadlineAfter(e.time())
+	asked := &expiry{deadline: e.deadline, version: e.version, votes: e.votes}
+	poll.found.add(asked)
+	for slot, replica := range t.Slots(e.vnode, ns.N) {
+		if replica.Read != 0 && s.cfg.Peers.Alive(replica.Read) {
+			_, _ = poll.searchReplica(ctx, t, ns, e.vnode, slot, replica.Read) // a replica that fails gives no vote
+		}
+		if asked.votes.Len() >= quorum.Majority.Need(ns.N) {
+			return true
+		}
+	}
+	return false
+}
+
+func selectionOfKey(key string) selection {
+	return selection{start: []byte(key), end: []byte(key + "\x00")}
 }
 
 // expiryFate finds out from the changes of its key whether an expiry was cancelled. A late change may repeat a write after its successors.

@@ -48,8 +48,8 @@ type expiry struct {
 	byMembers bool
 	// doubtful says that the value may never have been the record of its key, or may have been replaced in time (rule 24).
 	doubtful bool
-	// optional says that a list has passed it, so it is delivered only if it is certain.
-	optional bool
+	// confirmed says that the value was the record of its key when the watch learned of it. Only later changes can make it doubtful.
+	confirmed bool
 	// votes are the slots in which a search has found it.
 	votes quorum.Set
 	// index is its place in the heap, and next another expiry of the same key.
@@ -82,6 +82,7 @@ func (q *expiryQueue) add(e *expiry) {
 		if known.millis == e.millis && known.version == e.version {
 			known.votes |= e.votes
 			known.doubtful = known.doubtful && e.doubtful
+			known.confirmed = known.confirmed || e.confirmed
 			return
 		}
 	}
@@ -155,11 +156,12 @@ func (q *expiryQueue) apply(c *change, heads bool) {
 	if c.expiresAt == 0 {
 		return
 	}
+	// In a plain namespace, a change of an expiry may follow a write to which it loses.
+	mayHaveLost := c.Late || c.version.Changed != 0
 	q.add(&expiry{
 		deadline: deadline{c.expiresAt, string(c.Key)}, vnode: c.vnode, version: c.version,
 		byMembers: heads && partition.LifespanOf(c.Value).EndsByMembers(),
-		// In a plain namespace, a change of an expiry may follow a write to which it loses.
-		doubtful: c.Late || c.version.Changed != 0,
+		doubtful:  mayHaveLost, confirmed: !mayHaveLost,
 	})
 }
 

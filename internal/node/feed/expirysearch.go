@@ -178,7 +178,8 @@ func (s *search) run(ctx context.Context) error {
 		return err
 	}
 	for _, e := range s.found.heap {
-		e.doubtful = e.votes.Len() < majority
+		e.confirmed = e.votes.Len() >= majority
+		e.doubtful = !e.confirmed
 	}
 	// Replicas may get recent writes out of order, and the head of a partition may have replaced a row before anybody stored it.
 	needed := min(s.position, s.found.from.time()-1)
@@ -318,8 +319,8 @@ func (s *search) addFound(ns *topology.Namespace, slot int, rows []*replicav1.Ro
 			continue
 		}
 		e := &expiry{deadline: deadline{row.Record.ExpiresAt, string(row.Key)}, vnode: row.Vnode, version: row.Record.Version, byMembers: row.ByMembers && ns.HasHeads()}
-		if !row.Doubtful && written <= s.position {
-			e.votes = 1 << slot
+		if written <= s.position {
+			e.votes = quorum.Set(row.Votes(slot)) & quorum.First(ns.N)
 		}
 		s.found.add(e)
 	}

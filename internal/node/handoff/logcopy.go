@@ -3,6 +3,7 @@ package handoff
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
@@ -62,6 +63,7 @@ func (f *Filler) copyLog(ctx context.Context, t *topology.Topology, j job, place
 
 // copyRows copies the rows of one source with times in (after, until], and returns after when the source has all rows.
 func (f *Filler) copyRows(ctx context.Context, t *topology.Topology, j job, place storage.Place, source uint64, into *storage.Log, after, until hlc.Timestamp) (begins hlc.Timestamp, _ error) {
+	sourceSlot := slices.IndexFunc(t.Ring[j.Vnode].Slots, func(s topology.Slot) bool { return s.Node == source || s.Incoming == source })
 	for !f.cfg.Store.Disk.Short() { // else the space is for records
 		reply, err := f.call(ctx, source, &replicav1.Call{Epoch: t.Epoch, Operation: &replicav1.Call_Changes{Changes: &replicav1.Changes{
 			Namespace: place.Namespace, Vnodes: []uint32{place.Vnode}, After: uint64(after), Until: uint64(until), LimitBytes: batchBytes,
@@ -71,7 +73,7 @@ func (f *Filler) copyRows(ctx context.Context, t *topology.Topology, j job, plac
 			err = into.KeepTraces()
 		}
 		if err == nil {
-			err = f.storeRows(ctx, j, into, reply.GetChanges().GetRows())
+			err = f.storeRows(ctx, j, sourceSlot, into, reply.GetChanges().GetRows())
 		}
 		if err != nil {
 			return 0, err
@@ -86,7 +88,7 @@ func (f *Filler) copyRows(ctx context.Context, t *topology.Topology, j job, plac
 	return f.cfg.Now(), nil
 }
 
-func (f *Filler) storeRows(ctx context.Context, j job, log *storage.Log, page []*replicav1.Row) (err error) {
+func (f *Filler) storeRows(ctx context.Context, j job, sourceSlot int, log *storage.Log, page []*replicav1.Row) (err error) {
 	if len(page) == 0 || mutant.On("feed-copy") {
 		return nil
 	}
@@ -94,6 +96,9 @@ func (f *Filler) storeRows(ctx context.Context, j job, log *storage.Log, page []
 	for i, r := range page {
 		if rows[i], err = changelog.Decode(r.GetVnode(), hlc.Timestamp(r.GetTime()), r.GetKey(), r.GetContent()); err != nil {
 			return err
+		}
+		if rows[i].Trace {
+			rows[i].Slots = rows[i].Votes(sourceSlot)
 		}
 		size += len(r.GetKey()) + len(r.GetContent())
 	}
