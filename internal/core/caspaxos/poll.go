@@ -93,6 +93,8 @@ type Found struct {
 	Forgotten hlc.Timestamp
 	// Base is set for a chained round, which has not asked the nodes: it is the time of the ballot that they have promised before.
 	Base hlc.Timestamp
+	// Overtaken is set for a row that is later than the base of a chained round. A majority refuses that round, whatever it does to the row.
+	Overtaken bool
 	// Clock is the latest clock of the nodes.
 	Clock hlc.Timestamp
 	// Logged says that the namespace has a log of changes, for which State.Note is made. LogsAverted says that all nodes can read

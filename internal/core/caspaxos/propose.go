@@ -147,7 +147,7 @@ func (s *State) Record(ballot record.Version, repliesBytes int) record.Record {
 	if assert.On {
 		found := s.found.Record
 		assert.That(ballot.Time > found.Version.Time, "a ballot is above the record that its round has found", ballot, found.Version)
-		assert.That(next.Written().Compare(found.Written()) >= 0, "the version of a key never falls", next.Written(), found.Written())
+		assert.That(s.found.Overtaken || next.Written().Compare(found.Written()) >= 0, "the version of a key never falls", next.Written(), found.Written())
 		assert.That(next.Written().Time <= ballot.Time, "no write is later than its round", next.Written(), ballot)
 		assert.That(s.lock == nil || s.lock.Version.Time > next.Written().Time, "a locked key is not written", next.Written())
 	}

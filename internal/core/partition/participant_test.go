@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/kvasirdb/kvasir/internal/core/caspaxos"
+	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/partition"
 	"github.com/kvasirdb/kvasir/internal/core/record"
 )
@@ -57,5 +58,26 @@ func TestOnlyANewStepLogsALockAgain(t *testing.T) {
 		if o := p.Outcomes[0]; o.Verdict != caspaxos.Locked || o.Version != ballot(100) || len(rows) != 1 || rows[0].Lock != ballot(step.loggedAt).Time {
 			t.Errorf("step %d has the outcome %+v, and the log has %+v", i, o, rows)
 		}
+	}
+}
+
+// Another proposer has applied a commit, and rolls its log forward. A chained round on the old head gets a copy of that step, and reads the
+// new lock of the large program.
+func TestAssertedChainedRoundOnALaterRowIsRefused(t *testing.T) {
+	headKey := partition.HeadKey(nil)
+	lock := partition.LockStep(headKey, partition.Holder{ID: 7}, ballot(99), nil, nil)
+	head := must(newRound(record.Record{}, true).Propose([]record.Version{ballot(100)}, []caspaxos.Change{lock})).Head
+
+	overtaking := ballot(103)
+	r := newRound(head, true)
+	r.Found.Base = head.Version.Time
+	r.Speculate = func([]byte) (record.Record, hlc.Timestamp, error) {
+		return record.Record{Version: overtaking, Kind: record.Value, Ledger: &record.Ledger{Written: overtaking}}, 0, nil
+	}
+	effect := partition.Effect{Version: ballot(101), Log: partition.Log{ID: 1, Segments: 2}}
+	commit := partition.CommitStep(7, effect.Version, partition.Part{Head: headKey, Lock: head.Version, Effects: []partition.Effect{effect}})
+	p := must(r.Propose([]record.Version{ballot(104)}, []caspaxos.Change{commit}))
+	if p.Outcomes[0].Verdict != caspaxos.Applied || caspaxos.Accepts(p.Head, overtaking) {
+		t.Errorf("the verdict is %d, and a replica of the other proposer accepts the head: %t", p.Outcomes[0].Verdict, caspaxos.Accepts(p.Head, overtaking))
 	}
 }

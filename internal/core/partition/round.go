@@ -262,6 +262,7 @@ func (r *Round) load(from Source, key []byte) *roundRow {
 		f.Forgotten = f.Record.Ledger.Forgotten
 	}
 	f.Decided, f.Note, row.carried.Key = !r.undecided(row.carried), row.carried.Note, key
+	f.Overtaken = r.Found.Base != 0 && f.Record.Version.Time > r.Found.Base
 	row.State = f.State(r.ballot.Time.Millis())
 	return row
 }
