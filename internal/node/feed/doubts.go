@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
@@ -16,9 +17,15 @@ import (
 
 // This file finds out which writes of a key have taken effect, where the rows that a reader has do not show that.
 
-// A replica passes all rows of a vnode to find those of one key. So from minGroupKeys on, the keys of a vnode share one read, although
-// that also returns the rows of the keys between them.
-var minGroupKeys = metamorphic.Limit("feed.minGroupKeys", 8, 2)
+// A replica passes all rows of a vnode to find those of one key. So the keys of a vnode share a read, up to maxGroupKeys of them.
+var maxGroupKeys = metamorphic.Limit("feed.maxGroupKeys", 1024, 4)
+
+// The proof of a write mostly follows it soon, even if its key was last written hours later. So the first read covers only firstLookup,
+// and each further one lookupGrowth times as much as the one before it.
+const (
+	firstLookup  = time.Second
+	lookupGrowth = 4
+)
 
 // doubt is such a key.
 type doubt struct {
@@ -117,11 +124,8 @@ func groupUnresolved(doubts []*doubt) (groups [][]*doubt) {
 	slices.SortFunc(left, func(a, b *doubt) int { return cmp.Or(cmp.Compare(a.vnode, b.vnode), bytes.Compare(a.key, b.key)) })
 	for len(left) > 0 {
 		n := 1
-		for n < len(left) && left[n].vnode == left[0].vnode {
+		for n < min(len(left), maxGroupKeys) && left[n].vnode == left[0].vnode {
 			n++
-		}
-		if n < minGroupKeys {
-			n = 1
 		}
 		groups, left = append(groups, left[:n:n]), left[n:]
 	}
@@ -131,10 +135,15 @@ func groupUnresolved(doubts []*doubt) (groups [][]*doubt) {
 // readLaterRows adds pages of the logs to the evidence of a group, until all its keys are resolved.
 func (r *reader) readLaterRows(ctx context.Context, group []*doubt) error {
 	vnode, upTo := group[0].vnode, group[0].evidence.UpTo
+	span := hlc.At(firstLookup.Milliseconds())
 	for after := upTo; len(group) > 0; group = slices.DeleteFunc(group, isResolved) {
 		latest := slices.MaxFunc(group, func(a, b *doubt) int { return cmp.Compare(a.until, b.until) })
 		end := append(slices.Clip(group[len(group)-1].key), 0)
-		op := &replicav1.Changes{Start: group[0].key, End: end, After: uint64(after), Until: uint64(latest.until), KeysOnly: r.keysOnly}
+		until := min(latest.until, after+span)
+		op := &replicav1.Changes{Start: group[0].key, End: end, After: uint64(after), Until: uint64(until), KeysOnly: r.keysOnly}
+		for _, d := range group {
+			op.Keys = append(op.Keys, d.key)
+		}
 		page, to, err := r.page(ctx, newSources(r.topology, r.namespace, []uint32{vnode}), op, max(upTo, r.neededAfter()), r.enough)
 		if err != nil {
 			return err
@@ -148,6 +157,9 @@ func (r *reader) readLaterRows(ctx context.Context, group []*doubt) error {
 			if err := r.reconsider(d, to); err != nil {
 				return err
 			}
+		}
+		if to == until {
+			span *= lookupGrowth
 		}
 		after = to
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/kvasirdb/kvasir/internal/core/changelog"
 	"github.com/kvasirdb/kvasir/internal/core/hlc"
 	"github.com/kvasirdb/kvasir/internal/core/record"
+	"github.com/kvasirdb/kvasir/internal/core/topology"
 	"github.com/kvasirdb/kvasir/internal/node/storage"
 	kvv1 "github.com/kvasirdb/kvasir/proto/kvasir/kv/v1"
 	replicav1 "github.com/kvasirdb/kvasir/proto/kvasir/replica/v1"
@@ -154,39 +155,79 @@ func (c *cluster) firstPageOnly(until hlc.Timestamp) {
 	})
 }
 
-// The reader has one log with the first writes of many keys. Their proofs are in rows that it has not read yet.
-func TestManyDoubtfulKeysShareTheReadsOfLogs(t *testing.T) {
-	run(t, conditional, func(c *cluster) {
-		const keys = 200
-		putAll := func(value string) {
-			for i := range keys {
-				c.put(fmt.Sprint("k", i), value)
-			}
-			time.Sleep(time.Second)
+func (c *cluster) putMany(keys int, value string) {
+	for i := range keys {
+		c.put(fmt.Sprint("k", i), value)
+	}
+}
+
+// doubtMany leaves a reader with one log that has the value 1 of some keys. It returns a time right after these writes.
+func (c *cluster) doubtMany(keys int) hlc.Timestamp {
+	c.cut(3)
+	c.putMany(keys, "1")
+	time.Sleep(time.Second)
+	return value("", 500*time.Millisecond).Version.Time
+}
+
+// lookupsOfWatch watches from the beginning, with a page that ends at some time. It returns the reads of logs for single keys or groups.
+func (c *cluster) lookupsOfWatch(pageEnd hlc.Timestamp) (told string, lookups []*replicav1.Changes) {
+	c.losing(func(_ uint64, call *replicav1.Call) bool {
+		switch op := call.GetChanges(); {
+		case len(op.GetStart()) > 0 && op.Until-op.After > 1: // a round reads the note of one row
+			lookups = append(lookups, op)
+		case op != nil && op.After < uint64(pageEnd):
+			op.Until = uint64(pageEnd)
 		}
-		c.cut(3)
-		putAll("1")
-		between := value("", 500*time.Millisecond).Version.Time
-		time.Sleep(caspaxos.KeepRequests)
-		putAll("2")
-		time.Sleep(settle)
-		c.cut(1)
-		lookups := 0
-		c.losing(func(_ uint64, call *replicav1.Call) bool {
-			switch op := call.GetChanges(); {
-			case len(op.GetStart()) > 0 && op.Until-op.After > 1: // a round reads the note of one row
-				lookups++
-			case op != nil && op.After < uint64(between):
-				op.Until = uint64(between)
+		return false
+	})
+	told = c.told(c.all())
+	c.losing(nil)
+	return told, lookups
+}
+
+// The proofs of the first writes are in rows that the reader has not read yet.
+func TestDoubtfulKeysShareTheReadsOfLogs(t *testing.T) {
+	const few, many = 20, 200
+	reads := map[int]int{}
+	for _, keys := range []int{few, many} {
+		run(t, conditional, func(c *cluster) {
+			between := c.doubtMany(keys)
+			time.Sleep(caspaxos.KeepRequests)
+			c.putMany(keys, "2")
+			time.Sleep(time.Second + settle)
+			c.cut(1)
+			told, lookups := c.lookupsOfWatch(between)
+			if strings.Count(told, "=1") != keys || strings.Count(told, "=2") != keys {
+				c.Errorf("told %q", told)
 			}
-			return false
+			first := slices.DeleteFunc(slices.Clone(lookups), func(op *replicav1.Changes) bool { return op.After != uint64(between) })
+			if len(first) == 0 || len(first) > 2*vnodes {
+				c.Errorf("%d keys have taken %d reads of two logs from the end of the page on", keys, len(first))
+			}
+			reads[keys] = len(lookups)
 		})
-		if told := c.told(c.all()); strings.Count(told, "=1") != keys || strings.Count(told, "=2") != keys {
-			c.Errorf("told %q", told)
+	}
+	if reads[many] > reads[few] {
+		t.Errorf("more keys take more reads: %v", reads)
+	}
+}
+
+func TestALookupEndsSoonAfterItsProof(t *testing.T) {
+	run(t, topology.NamespaceSettings{Hints: new(false), Conditional: new(true), Feed: new(time.Hour)}, func(c *cluster) {
+		between := c.doubtMany(1)
+		c.cut(1)
+		c.putMany(1, "2")
+		time.Sleep(10 * time.Minute)
+		c.putMany(1, "3")
+		time.Sleep(settle)
+		told, lookups := c.lookupsOfWatch(between)
+		if told != "k0=1 k0=2 k0=3" || len(lookups) == 0 {
+			c.Errorf("told %q after %d reads of logs", told, len(lookups))
 		}
-		c.losing(nil)
-		if lookups == 0 || lookups > keys/4 {
-			c.Errorf("%d keys have taken %d reads of logs", keys, lookups)
+		for _, op := range lookups {
+			if ahead := hlc.Timestamp(op.Until).Millis() - between.Millis(); ahead > 10_000 {
+				c.Errorf("a lookup reads %d ms ahead", ahead)
+			}
 		}
 	})
 }

@@ -202,7 +202,7 @@ func readRows(log *storage.Log, ns *topology.Namespace, op *replicav1.Changes, r
 		return rows, nil
 	}
 	q := storage.RowQuery{
-		Vnodes: op.GetVnodes(), Start: op.GetStart(), End: op.GetEnd(), After: hlc.Timestamp(op.GetAfter()), Until: hlc.Timestamp(op.GetUntil()),
+		Vnodes: op.GetVnodes(), Start: op.GetStart(), End: op.GetEnd(), Keys: op.GetKeys(), After: hlc.Timestamp(op.GetAfter()), Until: hlc.Timestamp(op.GetUntil()),
 		Locks: ns.HasHeads(), KeysOnly: op.GetKeysOnly(), LimitBytes: atMost(int(op.GetLimitBytes()), maxScanBytes),
 	}
 	if others := op.GetOtherVnodes(); len(others) > 0 {

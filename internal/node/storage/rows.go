@@ -138,6 +138,8 @@ type RowQuery struct {
 	Vnodes []uint32
 	// Only keys in [Start, End) are selected. An empty End means no end.
 	Start, End []byte
+	// Keys, unless it is empty, selects only these among them. It is in ascending order.
+	Keys [][]byte
 	// Locks also selects those of partitions, which tell a watch where large programs begin and end, and their range tombstones.
 	Locks bool
 	// Only times in (After, Until] are selected.
@@ -150,7 +152,13 @@ type RowQuery struct {
 }
 
 func (q *RowQuery) selects(key []byte) bool {
-	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0) || q.Locks && (partition.IsAnyLock(key) || partition.IsTombstonesKey(key))
+	if q.Locks && (partition.IsAnyLock(key) || partition.IsTombstonesKey(key)) {
+		return true
+	}
+	if _, listed := slices.BinarySearchFunc(q.Keys, key, bytes.Compare); !listed && len(q.Keys) > 0 {
+		return false
+	}
+	return bytes.Compare(key, q.Start) >= 0 && (len(q.End) == 0 || bytes.Compare(key, q.End) < 0)
 }
 
 // shaped returns a row as the query wants it.

@@ -33,6 +33,10 @@ func TestRowsInPages(t *testing.T) {
 		})
 		q := RowQuery{After: moment.Draw(t, "after"), Until: moment.Draw(t, "until"), Start: []byte("1"), LimitBytes: rapid.IntRange(1, 1000).Draw(t, "limit")}
 		q.Vnodes = slices.Sorted(slices.Values(rapid.SliceOfDistinct(rapid.Uint32Range(0, 4), rapid.ID).Draw(t, "vnodes")))
+		listed := rapid.SliceOfDistinct(rapid.StringMatching(`[1-5]?[0-9]`), rapid.ID).Draw(t, "keys")
+		for _, key := range slices.Sorted(slices.Values(listed)) {
+			q.Keys = append(q.Keys, []byte(key))
+		}
 		log := s.Logs.Open(namespace)
 		var want, got []string
 		for i := range rapid.IntRange(0, 60).Draw(t, "rows") {
@@ -40,7 +44,8 @@ func TestRowsInPages(t *testing.T) {
 			if err := log.Add([]*changelog.Row{r}); err != nil {
 				t.Fatal(err)
 			}
-			if slices.Contains(q.Vnodes, r.Vnode) && r.Time > q.After && r.Time <= q.Until && i > 0 {
+			isListed := len(listed) == 0 || slices.Contains(listed, string(r.Key))
+			if isListed && slices.Contains(q.Vnodes, r.Vnode) && r.Time > q.After && r.Time <= q.Until && i > 0 {
 				want = append(want, string(r.Key))
 			}
 		}

@@ -2575,8 +2575,10 @@ type Changes struct {
 	// Also return what rows the receiver has of these vnodes, although it may answer no reads of them.
 	OtherVnodes []uint32 `protobuf:"varint,15,rep,packed,name=other_vnodes,json=otherVnodes,proto3" json:"other_vnodes,omitempty"`
 	// From now on, the log gets a trace of each expired value that is overwritten or collected.
-	KeepTraces    bool         `protobuf:"varint,16,opt,name=keep_traces,json=keepTraces,proto3" json:"keep_traces,omitempty"`
-	Rows          Changes_Rows `protobuf:"varint,17,opt,name=rows,proto3,enum=kvasir.replica.v1.Changes_Rows" json:"rows,omitempty"`
+	KeepTraces bool         `protobuf:"varint,16,opt,name=keep_traces,json=keepTraces,proto3" json:"keep_traces,omitempty"`
+	Rows       Changes_Rows `protobuf:"varint,17,opt,name=rows,proto3,enum=kvasir.replica.v1.Changes_Rows" json:"rows,omitempty"`
+	// Unless it is empty, only these of the keys in [start, end) are wanted. In ascending order.
+	Keys          [][]byte `protobuf:"bytes,18,rep,name=keys,proto3" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2728,6 +2730,13 @@ func (x *Changes) GetRows() Changes_Rows {
 		return x.Rows
 	}
 	return Changes_ROWS_UNSPECIFIED
+}
+
+func (x *Changes) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
 }
 
 type Probe struct {
@@ -4342,7 +4351,7 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"oldestDead\x12!\n" +
 	"\fdead_records\x18\x06 \x01(\x04R\vdeadRecords\x12\x10\n" +
 	"\x03run\x18\a \x01(\x04R\x03run\x12\x16\n" +
-	"\x06closed\x18\b \x01(\x06R\x06closed\"\xdc\x04\n" +
+	"\x06closed\x18\b \x01(\x06R\x06closed\"\xf0\x04\n" +
 	"\aChanges\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\rR\tnamespace\x12\x16\n" +
 	"\x06vnodes\x18\x02 \x03(\rR\x06vnodes\x12\x14\n" +
@@ -4363,7 +4372,8 @@ const file_kvasir_replica_v1_replica_proto_rawDesc = "" +
 	"\fother_vnodes\x18\x0f \x03(\rR\votherVnodes\x12\x1f\n" +
 	"\vkeep_traces\x18\x10 \x01(\bR\n" +
 	"keepTraces\x123\n" +
-	"\x04rows\x18\x11 \x01(\x0e2\x1f.kvasir.replica.v1.Changes.RowsR\x04rows\"Z\n" +
+	"\x04rows\x18\x11 \x01(\x0e2\x1f.kvasir.replica.v1.Changes.RowsR\x04rows\x12\x12\n" +
+	"\x04keys\x18\x12 \x03(\fR\x04keys\"Z\n" +
 	"\x04Rows\x12\x14\n" +
 	"\x10ROWS_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vROWS_TRACES\x10\x01\x12\x1a\n" +
